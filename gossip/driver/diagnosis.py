@@ -95,6 +95,11 @@ class ReachabilityTester:
             tcp_error=tcp_error,
         )
 
+    async def answers(self, name: MemberName, to: Address) -> bool:
+        """Return whether `name` acks a ping at `to`, over TCP or else over UDP."""
+        tcp_rtt_s, _ = await self._dial(name, to)
+        return tcp_rtt_s is not None or await self._ping(name, to) is not None
+
     async def _reach(
         self, name: MemberName, to: Address
     ) -> tuple[list[float | None], tuple[float | None, str]]:

@@ -30,6 +30,10 @@ PACKET_LOSS_ADVICE: Final = (
 RESTART_LOOP_ADVICE: Final = (
     "Its agent keeps exiting and being restarted. Check the agent's log for the reason."
 )
+REUSED_ADDRESS_ADVICE: Final = (
+    f"Another member now has its address. {FORCE_LEAVE_ADVICE} If both are running, give each its "
+    "own advertise_addr."
+)
 
 
 class FailureCause(Struct, frozen=True):

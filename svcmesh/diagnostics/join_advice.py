@@ -15,7 +15,9 @@ class JoinAdvice(NamedTuple):
 
 
 COPIED_DATA_DIR: Final = JoinAdvice(
-    "the data_dir may have been copied", "Delete node-id from one copy and restart there."
+    "the data_dir may have been copied",
+    "Delete node-id from one copy and restart there. If that copy is a server, also move its "
+    "raft/ away first, and keep both on the original.",
 )
 _GOSSIP_PORT: Final = (
     "A join address needs the other agent's gossip port: by default 8301, or 8302 for the WAN pool."
@@ -45,6 +47,11 @@ _LAN: Final = {
     "unexpectedly-encrypted": _NO_KEY_HERE,
     "is in (the WAN|a LAN) pool": JoinAdvice("that port belongs to the other pool", _GOSSIP_PORT),
     "conflicting node ID": COPIED_DATA_DIR,
+    "no suitable address": JoinAdvice(
+        "this agent's bind address and the join address are not both IPv4 or both IPv6",
+        'Set bind_addr to an address of the same family, or to "::" for both, and restart this '
+        "agent.",
+    ),
     "wrong datacenter": JoinAdvice(
         "that agent is in another datacenter",
         "Set datacenter to match the other agents. To connect two datacenters, use "
@@ -68,9 +75,10 @@ _WAN: Final = _LAN | {
     ),
     "both have the datacenter name": JoinAdvice(
         "two clusters have the same datacenter name",
-        "Set datacenter to a new name on the new cluster's agents, reissue any TLS server "
-        "certificates for that name, and restart the agents. If it replaces the other cluster, "
-        "join again once the old servers have failed or left.",
+        "If the new cluster replaces one that had already stopped, join again once the old servers "
+        "have failed. If it replaces a running one, make the old servers leave first. Otherwise, "
+        "set datacenter to a new name on its agents, reissue any TLS server certificates for that "
+        "name, and restart the agents.",
     ),
     "i/o timeout|connection refused": JoinAdvice(
         "the other server's WAN port does not respond",

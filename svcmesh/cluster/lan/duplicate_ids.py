@@ -6,6 +6,7 @@ An agent that finds its ID listed as alive at another address therefore sends a 
 
 - The original confirms the notice, and advertises the copy in a gossip tag for `svcmesh doctor`.
 - The copy saves the confirmation, and refuses all members until one of the two has a new ID.
+- While the original is not running, the copy notifies the servers instead, whose `doctor` lists it.
 
 The member list alone is not proof, because a host that crashed and moved is still listed as alive
 for a while. Consul and svcmesh 1.0.0 do not confirm notices.
@@ -39,8 +40,11 @@ PREFIX: Final = b"\xffduplicate-id"
 NOTICE_INTERVAL_S: Final = 5.0
 TAG_S: Final = 3 * NOTICE_INTERVAL_S
 """How long the original advertises a copy after its last notice."""
+KEPT_OUT_S: Final = 90.0
+"""How long a server reports a copy after its last notice: three default join intervals."""
 JOIN_S: Final = 1.0
 """The time for a join to complete, before the copy leaves again."""
+NEW_ID_ADVICE: Final = "delete node-id there, on a server also move raft/ away, and restart it"
 SHOWN_NAME_MAX: Final = 40
 """Gossip tags are small, so the copy's name is cut to this length."""
 
@@ -56,6 +60,7 @@ class Identity(Struct, frozen=True):
 class _Notice(Struct, frozen=True):
     sender: Identity
     is_confirmation: bool = False
+    is_for_server: bool = False
 
 
 class DuplicateIds:
@@ -94,6 +99,8 @@ class DuplicateIds:
         self._tag_timer: asyncio.TimerHandle | None = None
         self._tasks = BackgroundTasks()
         self._restart = restart
+        self._kept_out: tuple[Address, float] | None = None
+        """On a server, the address and time of the latest notice from a copy of another agent."""
 
     async def close(self) -> None:
         if self._tag_timer is not None:
@@ -126,6 +133,28 @@ class DuplicateIds:
                 logger.info("%s has a new node ID, so this agent can join", member.name)
                 self._original = None
                 self._tasks.spawn(self._save())
+        if self._original is not None:
+            self._notify_servers([one for one in members if one.status is MemberStatus.ALIVE])
+
+    def _notify_servers(self, live: Sequence[Member]) -> None:
+        if all(one.tags.get("id") != self._own.node_id for one in live):
+            notice = _pack(_Notice(self._own, is_for_server=True))
+            for server in (one for one in live if is_server(one.tags) and "svcmesh" in one.tags):
+                self._pool.send_payload(server.address, notice, by_stream=True)
+
+    def warnings(self) -> dict[str, str]:
+        """Return the copy that stays out although its original is not running, for `doctor`."""
+        if self._kept_out is None:
+            return {}
+        address, at = self._kept_out
+        live = (one.address for one in self._pool.members() if one.status is MemberStatus.ALIVE)
+        if asyncio.get_running_loop().time() - at >= KEPT_OUT_S or address in live:
+            return {}
+        return {
+            "node ID": f"the agent at {address} stays out of the cluster, because it has the node "
+            f"ID of a host that has failed or left. If it replaces that host, delete {FILE} from "
+            f"its data_dir and restart it. Otherwise, {NEW_ID_ADVICE}"
+        }
 
     def receive(self, event: UserPayloadReceived) -> None:
         """Handle a gossip payload that starts with `PREFIX`."""
@@ -134,6 +163,9 @@ class DuplicateIds:
             sender = validated(notice.sender)
         except (ValueError, RecursionError) as error:
             logger.debug("invalid duplicate node ID notice from %s: %s", event.source, error)
+            return
+        if notice.is_for_server:
+            self._kept_out = sender.address, asyncio.get_running_loop().time()
             return
         if sender.node_id != self._own.node_id or sender == self._own:
             return
@@ -189,11 +221,12 @@ class DuplicateIds:
             return
         logger.error(
             "%s at %s is running with this node's ID, so this agent stays out of the cluster. "
-            "Delete node-id from this agent's data_dir and restart it. If the other host is gone "
-            "for good, delete %s instead",
+            "If the other host is gone for good, delete %s from this agent's data_dir and restart "
+            "it. Otherwise, %s",
             original.name,
             original.address,
             FILE,
+            NEW_ID_ADVICE,
         )
         self._original = original
         self._tasks.spawn(self._save_and_withdraw())

@@ -30,6 +30,15 @@ class NotDoneError(SvcmeshError):
     """One attempt of a write has had no effect, and will have none."""
 
 
+def wrong_datacenter_error(wanted: str, own: str) -> RpcError:
+    """Return the error for a request that has reached a server of another datacenter."""
+    return RpcError(
+        ErrorCode.UNREACHABLE,
+        f"a server of {own} answers at the address that a server of {wanted[:100]} advertises. "
+        "If both are running, set advertise_addr_wan on each to an address of its own",
+    )
+
+
 def doubt_error(doubt: Doubt) -> RpcError:
     """Return the error for another agent's catalog read whose result this server cannot know.
 

@@ -14,12 +14,15 @@ from msgspec.structs import replace
 
 from gossip.types import MemberName
 from svcmesh.cluster.lan.servers import KnownServer
+from svcmesh.cluster.wan.errors import wrong_datacenter_error
 from svcmesh.cluster.wan.keepalive import GRACE_ROUND_TRIPS, ROUND_TRIP_S_MAX, UNMEASURED_S
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcServer, Topology
 from svcmesh.errors import DecodeError, SvcmeshError
+from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.net.rpc import (
     Address,
     AllowedCallers,
+    ErrorCode,
     Rpc,
     RpcClosedError,
     RpcError,
@@ -89,6 +92,9 @@ class HasLeader(Rpc[bool], frozen=True):
 
     METHOD = "dc.has_leader"
     CALLERS = AllowedCallers.ALL
+
+    datacenter: str = ""
+    """If set, a server of any other datacenter responds with `UNREACHABLE`."""
 
 
 class _PingResult(Struct, frozen=True):
@@ -187,7 +193,9 @@ class DcHealthTable:
     async def _handle(self, _: GetDcHealth, __: float) -> list[DcHealth]:
         return await self.all()
 
-    async def _handle_has_leader(self, _: HasLeader, __: float) -> bool:
+    async def _handle_has_leader(self, request: HasLeader, _: float) -> bool:
+        if request.datacenter not in ("", self._datacenter):
+            raise wrong_datacenter_error(request.datacenter, self._datacenter)
         return self._has_leader()
 
     async def _check(self, name: str) -> DcHealth:
@@ -229,12 +237,18 @@ class DcHealthTable:
             await self._calls.connect(to, datacenter=datacenter, round_trip_s=expected_s)
             grace_s = GRACE_ROUND_TRIPS * max(expected_s, self._calls.round_trip_s(to, datacenter))
             has_leader = await self._calls.call(
-                to, HasLeader(), timeout_s=TRY_TIMEOUT_S, datacenter=datacenter, grace_s=grace_s
+                to,
+                HasLeader(datacenter),
+                timeout_s=TRY_TIMEOUT_S,
+                datacenter=datacenter,
+                grace_s=grace_s,
             )
         except (RpcRefusedError, RpcClosedError, RpcTimeoutError) as error:
             return _PingResult(str(error))
-        except (RpcError, DecodeError):
-            return _PingResult()  # Any response shows that the server is reachable.
+        except (RpcError, DecodeError) as error:
+            if isinstance(error, RpcError) and error.code == ErrorCode.UNREACHABLE:
+                return _PingResult(f"{join_host_port(*to)}: {error.text}")
+            return _PingResult()  # Any other response shows that the server is reachable.
         return _PingResult(has_leader=has_leader)
 
     def _failed_utc(self, servers: Sequence[DcServer]) -> float | None:

@@ -1,7 +1,8 @@
 """Learns the known datacenters from the other servers of the local datacenter, after a start.
 
 Gossip does not tell a joining server about members that have already failed. Without this, a server
-that is added while a datacenter is down would report that the datacenter does not exist.
+that is added while a datacenter is down would report that the datacenter does not exist, or
+would give its name to a rival (`name_claims.py`).
 """
 
 import asyncio
@@ -13,13 +14,16 @@ from msgspec import Meta, Struct
 
 from gossip.types import Address, MemberName, Peer
 from svcmesh.catalog.records import U16
-from svcmesh.cluster.wan.topology import SERVERS_MAX
+from svcmesh.cluster.wan.name_claims import CLAIMS_MAX, Lineage, SentLineage
+from svcmesh.cluster.wan.topology import DATACENTERS_MAX, SERVERS_MAX
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.net.rpc import Rpc, RpcPool
 
 TIMEOUT_S: Final = 2.0
 RETRY_S: Final = 1.0
+
+_Claims = Annotated[list[SentLineage], Meta(max_length=CLAIMS_MAX)]
 
 
 class WanPeers(Struct, frozen=True, array_like=True):
@@ -29,6 +33,8 @@ class WanPeers(Struct, frozen=True, array_like=True):
     """False if the responding server may not know all datacenters either."""
     has_seen_others: bool = False
     """Whether it has been in contact with another datacenter, and so has heard of all of them."""
+    contested: Annotated[dict[str, _Claims], Meta(max_length=DATACENTERS_MAX)] = {}
+    """The holder and the rivals of each datacenter name that has rivals."""
 
 
 class ListWanPeers(Rpc[WanPeers], frozen=True):
@@ -56,6 +62,7 @@ class DatacenterLearner:
         *,
         others: Callable[[], Sequence[tuple[str, int]]],
         add_peers: Callable[[Sequence[Peer]], None],
+        add_claims: Callable[[dict[str, list[Lineage]]], None],
     ) -> None:
         """Create the learner without asking.
 
@@ -63,8 +70,10 @@ class DatacenterLearner:
             calls: This server's RPC connections.
             others: Returns the RPC addresses of the other live servers of this datacenter.
             add_peers: Makes the WAN pool remember and dial the servers of other datacenters.
+            add_claims: Receives `WanPeers.contested`.
         """
         self._calls, self._others, self._add_peers = calls, others, add_peers
+        self._add_claims = add_claims
         self.has_learned = False
         self.has_seen_others = False
         """Whether a server that responded has been in contact with another datacenter."""
@@ -93,5 +102,6 @@ class DatacenterLearner:
         self._add_peers(
             [Peer(MemberName(name), Address(host, port)) for name, host, port in found.peers]
         )
+        self._add_claims(found.contested)
         self.has_seen_others |= found.has_seen_others
         return found.is_complete

@@ -4,24 +4,23 @@ A cluster that has never been federated refuses a WAN pool in which its name is 
 itself refuses no cluster, because it cannot tell a new one from a replaced one that has come back,
 and a conflict must not keep other datacenters apart. A server can also join before it has a cluster
 ID. So every server saves which cluster has each name (`name_claims.py`), and uses only that one.
-
-A refusing server has not sent its member list, so it sends the pool's servers a notice to log.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from itertools import chain
+from shlex import quote
 from typing import Final
 
 import msgspec
 
-from gossip.serf.events import Member, MemberStatus
-from gossip.types import Address
+from gossip.serf.events import Member
+from gossip.types import Address, MemberName, Peer
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.lan.tags import STORE_TAG, StoreTag, is_consul_server, is_wan_member, wan_name
+from svcmesh.cluster.lan.tags import STORE_TAG, StoreTag, is_wan_member, wan_name
 from svcmesh.cluster.wan.name_claims import (
     Lineage,
     NameClaims,
@@ -29,11 +28,17 @@ from svcmesh.cluster.wan.name_claims import (
     servers_of,
     without_rivals,
 )
+from svcmesh.cluster.wan.refusal_notices import (
+    SERVERS_MAX,
+    Claimant,
+    read_notice_untrusted,
+    send_notices,
+)
 from svcmesh.cluster.wan.topology import DcServer, by_datacenter, wan_servers, with_several_clusters
 from svcmesh.config import AgentConfig
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.lineage import are_unrelated
-from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
+from svcmesh.lib.loop.bounded_dict import BoundedDict, RepeatSuppressor
 from svcmesh.lib.loop.events import is_set_within
 
 logger = logging.getLogger("agent.wan")
@@ -43,20 +48,23 @@ RECONNECT_S: Final = 15.0
 """How long a restarted server waits for a name's cluster before it accepts another."""
 RETRY_S: Final = 5.0
 REPEAT_LOG_S: Final = 300.0
-REFUSAL_NOTICE: Final = b"\x83"
-"""The first byte of the notice, which the datacenter name follows."""
-NOTICES_MAX: Final = 64
-"""The number of servers that are notified of one refusal."""
-RENAME: Final = (
-    "Give the new cluster its own name: set datacenter on its agents, reissue any TLS server "
-    "certificates for that name, and restart the agents. If it replaces the other one, stop the "
-    "old servers instead"
+UNCHECKED_MAX: Final = 64
+ADVICE: Final = (
+    "If the new cluster replaces one that had already stopped, wait until the old servers have "
+    "failed. If it replaces a running one, make the old servers leave. Otherwise, give it its own "
+    "name: set datacenter on its agents, reissue any TLS server certificates for that name, and "
+    "restart the agents"
 )
 
 
 class _SavedClaims(msgspec.Struct, frozen=True):
     by_name: dict[str, list[Lineage]] = {}
     reaped: list[Lineage] = []
+    """Only in files of 1.6.0: the clusters of which the pool listed no server any more."""
+    yielded: list[Lineage] | None = None
+    """See `NameClaims.yielded`. It is None in files of 1.6.0."""
+    peers: dict[str, list[Peer]] = {}
+    """The servers of each name that has rivals. The pool forgets them when this server leaves."""
 
 
 class NameGuard:
@@ -68,8 +76,15 @@ class NameGuard:
         self._datacenter, self._is_dev = config.datacenter, config.dev
         self._disk, self._lan, self._wan = disk, lan, wan
         decode = partial(msgspec.json.decode, type=_SavedClaims)
-        self._saved: _SavedClaims = disk.data_dir.load(FILE, decode) or _SavedClaims()
-        self._claims = NameClaims(self._saved.by_name, self._saved.reaped)
+        self._saved: _SavedClaims = disk.data_dir.load(FILE, decode) or _SavedClaims(yielded=[])
+        self._claims = NameClaims(self._saved.by_name, self._saved.yielded or self._saved.reaped)
+        self._names_at_start = set(self._saved.by_name)
+        self._unrestored = dict(self._saved.peers)
+        """The saved peers of the names for which this run has not met a live server yet."""
+        self._unchecked: BoundedDict[Claimant, None] = BoundedDict(UNCHECKED_MAX)
+        """The clusters outside the member list that are rivals if their name's holder responds."""
+        self._kept_out: set[str] = set()
+        """The names for which `admit_member` has rejected a rival during the current outage."""
         self._has_reconnected = False
         self._listed: dict[str, list[DcServer]] = {}
         """The servers in the WAN pool at the last update, by datacenter."""
@@ -82,13 +97,48 @@ class NameGuard:
     def update(self, servers: Sequence[DcServer], left: Member | None = None) -> None:
         """Handle a change of the WAN pool's servers. `left` is a member that has just left."""
         self._listed = by_datacenter(servers)
-        if left is not None:
-            name = left.tags.get("dc", "")
+        if not servers:
+            return  # The pool is not running.
+        if self._saved.yielded is None:
+            self._yield_failed_clusters()
+        self._restore_peers()
+        if left is not None and not self._unlisted(name := left.tags.get("dc", "")):
             self._claims.release(name, _lineage_of(left), self._listed.get(name, ()))
         accepted = {_wan_name(one) for name in self._listed for one in self._resolve(name)}
         self.excluded = set(map(_wan_name, servers)) - accepted
+        self._kept_out = {name for name in self._kept_out if not self._holders(name)}
         self._save()
         self._changed.set()
+
+    def _yield_failed_clusters(self) -> None:
+        """Skip the claims that 1.6.0 skipped. At the start, the pool lists only failed servers."""
+        for name, claims in self._claims.by_name.items():
+            servers = self._listed.get(name, ())
+            self._claims.yielded.update(one for one in claims[:-1] if servers_of(one, servers))
+
+    def _restore_peers(self) -> None:
+        for name in [*self._unrestored]:
+            if live_clusters(self._listed.get(name, ())):
+                self._wan.gossip.add_known_peers(self._unrestored.pop(name))
+
+    def _unlisted(self, name: str) -> list[str]:
+        """Return the lost servers of a name with rivals that the pool no longer lists as failed."""
+        if not self._claims.has_rivals(name):
+            return []
+        saved = (peer.name for peer in self._unrestored.get(name, ()))
+        lost = {one for one in (*self._wan.missing_peers(), *saved) if one.endswith(f".{name}")}
+        return sorted(one for one in lost if self._wan.gossip.member(MemberName(one)) is None)
+
+    def contested(self) -> dict[str, list[Lineage]]:
+        """Return the claims for `learn` on another server."""
+        return self._claims.contested()
+
+    def learn(self, contested: Mapping[str, list[Lineage]]) -> None:
+        """Adopt the rivals that another local server knows, and its holder of each new name."""
+        for name, claims in contested.items():
+            if name not in self._names_at_start:
+                self._claims.by_name[name] = claims
+            self._claims.rank_last(name, claims[1:])
 
     def _resolve(self, name: str) -> list[DcServer]:
         servers = self._listed[name]
@@ -99,7 +149,12 @@ class NameGuard:
             own = _lineage_of(self._wan.gossip.local)
             related = _without_new_servers(without_rivals(own, servers)) if own else servers
             return [*related, *filter(self._is_in_lan, servers)]
-        related = self._claims.resolve(name, servers, is_complete=self._has_reconnected)
+        related = self._claims.resolve(
+            name,
+            servers,
+            is_complete=self._has_reconnected,
+            has_unlisted=bool(self._unlisted(name)),
+        )
         return _without_new_servers(related)
 
     def _is_in_lan(self, server: DcServer) -> bool:
@@ -107,7 +162,13 @@ class NameGuard:
 
     def _save(self) -> None:
         by_name = {name: claims for name, claims in self._claims.by_name.items() if claims}
-        claims = _SavedClaims(by_name, self._claims.reaped)
+        peers = {
+            name: self._unrestored.get(name)
+            or sorted(one for one in self._wan.gossip.peers() if one.name.endswith(f".{name}"))
+            for name in self._claims.contested()
+        }
+        yielded = sorted(self._claims.yielded.intersection(chain(*by_name.values())))
+        claims = _SavedClaims(by_name, yielded=yielded, peers=peers)
         if claims != self._saved:
             self._saved = claims
             self._disk.save({FILE: msgspec.json.encode(claims)})
@@ -118,29 +179,69 @@ class NameGuard:
         self._has_reconnected = True
         refresh()
 
-    async def run(self) -> None:
+    async def run(self, refresh: Callable[[], None]) -> None:
         """Log name conflicts, and rank the clusters in them, until canceled."""
         while True:
             self._changed.clear()
-            conflicts = self.conflicts()
+            claimants, conflicts = [*self._unchecked], self.conflicts()
+            self._unchecked.clear()
             for name, text in conflicts.items():
                 if self._log_limit.is_due(name, now=asyncio.get_running_loop().time()):
                     logger.warning("datacenter %s: %s", name, text)
-                if name != self._datacenter:
-                    await self._rank_rivals(name)
-            await (is_set_within(self._changed, RETRY_S) if conflicts else self._changed.wait())
+                unranked = self._claims.unranked(name, self._listed.get(name, ()))
+                claimants += (Claimant(name, lineage) for lineage in unranked)
+            await asyncio.gather(*map(self._rank, claimants))
+            if not conflicts:
+                await self._changed.wait()
+            elif not await is_set_within(self._changed, RETRY_S):
+                # Gossip emits no event for the force-leave of a server that it does not list.
+                refresh()
 
-    async def _rank_rivals(self, name: str) -> None:
-        """Rank the other clusters behind the one that has `name`, if that one still responds.
+    async def _rank(self, claimant: Claimant) -> None:
+        """Record `claimant` as a rival, if the holder of its name still responds.
 
         Gossip takes a while to declare servers failed, so their replacement can seem to be a rival.
+        The replacement can even answer their pings, if it has their names and addresses.
         """
-        rivals = self._claims.unranked(name, self._listed.get(name, ()))
-        for server in self._holders(name) if rivals else ():
-            if await self._wan.answers_pings(_wan_name(server)):
-                self._claims.rank_last(name, rivals)
+        name = claimant.datacenter
+        if name == self._datacenter or self._claims.is_rival(name, claimant.lineage):
+            return
+        for server in self._holders(name):
+            is_replaced = server.address in claimant.servers
+            if not is_replaced and await self._wan.answers_pings(_wan_name(server)):
+                self._claims.rank_last(name, [claimant.lineage])
                 self._save()
                 return
+
+    def _check_later(self, claimant: Claimant) -> None:
+        if self._holders(claimant.datacenter):
+            self._unchecked[claimant] = None
+            self._changed.set()
+
+    def admit_member(self, member: Member) -> str | None:
+        """Return why `member` must not replace another cluster's server of the same name, or None.
+
+        A site that was cloned with its node names would otherwise keep the holder from returning.
+        """
+        name, lineage = member.tags.get("dc", ""), _lineage_of(member)
+        listed = self._listed.get(name, ())
+        namesake = next((one for one in listed if _wan_name(one) == member.name), None)
+        if namesake is None:
+            is_taken = member.name in self._unlisted(name) and self._is_other_host(member)
+        else:
+            is_elsewhere = namesake.address[0] != member.address.host
+            is_taken = is_elsewhere and are_unrelated(namesake.store.lineage, lineage)
+        if is_taken and self._claims.is_rival(name, lineage):
+            self._kept_out.add(name)
+            return (
+                f"Member '{member.name}' has the name of a server of another cluster named {name}"
+            )
+        if is_taken and lineage:
+            self._check_later(Claimant(name, lineage))
+        return None
+
+    def _is_other_host(self, member: Member) -> bool:
+        return self._wan.gossip.identities().get(member.name, "") not in ("", member.tags.get("id"))
 
     def _holders(self, name: str) -> list[DcServer]:
         """Return the live servers of the cluster that has `name`."""
@@ -151,13 +252,31 @@ class NameGuard:
         ]
 
     def conflicts(self) -> dict[str, str]:
-        """Describe each datacenter name that several running clusters use."""
-        return {
+        """Describe each datacenter name that is used twice, or is withheld from a rival."""
+        withheld = {
+            name: text for name in self.contested() if (text := self._describe_outage(name))
+        }
+        shared = {
             name: self._describe(name, servers)
             for name, servers in with_several_clusters(chain(*self._listed.values())).items()
             # Two clusters in this server's own LAN pool are reported as a store problem.
             if not all(map(self._is_in_lan, servers))
         }
+        return shared | withheld
+
+    def _describe_outage(self, name: str) -> str:
+        """Say how to give `name` to a rival. Return "" unless one runs while the holder is down."""
+        listed = self._listed.get(name, [])
+        others = [one for one in listed if not self._claims.is_rival(name, one.store.lineage)]
+        lost = [*(_wan_name(one) for one in others if not one.is_alive), *self._unlisted(name)]
+        is_awaited = live_clusters(listed) or name in self._kept_out
+        if not (lost and is_awaited and self._has_reconnected) or live_clusters(others):
+            return ""
+        commands = " && ".join(f"svcmesh force-leave -wan {quote(one)}" for one in sorted(lost))
+        return (
+            "its servers are down, and requests fail instead of going to another cluster that has "
+            f"the same name. If that cluster replaces them, run `{commands}`"
+        )
 
     def _describe(self, name: str, servers: Sequence[DcServer]) -> str:
         hosts = {one.store.group: one.address[0] for one in servers}
@@ -170,7 +289,7 @@ class NameGuard:
             effect = f"this server uses the one at {hosts[used.pop()]}"
         return (
             f"{len(hosts)} clusters in the WAN pool have this name, with servers at "
-            f"{' and '.join(sorted(hosts.values()))}, and {effect}. {RENAME}"
+            f"{' and '.join(sorted(hosts.values()))}, and {effect}. {ADVICE}"
         )
 
     def refusal(self, members: Sequence[Member]) -> str | None:
@@ -194,26 +313,25 @@ class NameGuard:
             if is_rival and server.address not in known and not self._is_in_lan(server):
                 reason = _same_name(name, server.address[0], gossip.local.address.host)
                 if self._log_limit.is_due(now=asyncio.get_running_loop().time()):
-                    logger.warning("refused to join a WAN pool: %s. %s", reason, RENAME)
-                self._notify(members)
+                    logger.warning("refused to join a WAN pool: %s. %s", reason, ADVICE)
+                addresses = tuple(sorted(known)[:SERVERS_MAX])
+                send_notices(self._wan, members, Claimant(name, own, addresses))
                 return reason
         return None
 
-    def _notify(self, members: Sequence[Member]) -> None:
-        """Send a refusal notice to live svcmesh servers, starting with those that have the name."""
-        live = [one for one in members if one.status is MemberStatus.ALIVE]
-        servers = [one for one in live if not is_consul_server(one.tags)]
-        servers.sort(key=lambda one: one.tags.get("dc") != self._datacenter)
-        for server in servers[:NOTICES_MAX]:
-            self._wan.send_payload(server.address, REFUSAL_NOTICE + self._datacenter.encode())
+    def handle_notice_untrusted(self, notice: bytes, source: Address) -> None:
+        """Handle a notice that the server at `source` has refused this pool."""
+        content = read_notice_untrusted(notice)
+        if isinstance(content, Claimant):
+            self._check_later(content)
+        else:
+            self._log_refusal(content, source)
 
-    def log_notice_untrusted(self, notice: bytes, source: Address) -> None:
-        """Log that the server at `source` has refused this pool, unless its name is not in use."""
-        name = notice.removeprefix(REFUSAL_NOTICE).decode(errors="replace")
+    def _log_refusal(self, name: str, source: Address) -> None:
         holders = self._holders(name)
         if holders and self._notice_limit.is_due(name, now=asyncio.get_running_loop().time()):
             reason = _same_name(name, holders[0].address[0], source.host)
-            logger.warning("another cluster could not join the WAN pool: %s. %s", reason, RENAME)
+            logger.warning("another cluster could not join the WAN pool: %s. %s", reason, ADVICE)
 
 
 def _same_name(name: str, host: str, other_host: str) -> str:

@@ -168,6 +168,15 @@ def lost_node_id(former_id: ServerId) -> NoLeaderDiagnosis:
     return NoLeaderDiagnosis(NoLeaderCause.OUTSIDE, reason, f"{advice} No data is lost.")
 
 
+def only_voter_advice(voter: KnownServer) -> str:
+    """Return the advice for a server whose Raft data has one voter, with a different node ID."""
+    return (
+        f"If this server was {voter.name} before its node ID changed, write {voter.id} to the "
+        f"node-id file in its data directory, and restart it. Otherwise, start {voter.name}, or "
+        "fix the network to it."
+    )
+
+
 def _leader(
     own_id: ServerId, alive: Iterable[PeerObservation], others: Iterable[PeerObservation]
 ) -> str | None:

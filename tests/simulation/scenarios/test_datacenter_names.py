@@ -1,5 +1,7 @@
 """docs/discovery/datacenters.md: two clusters that use one datacenter name."""
 
+import json
+
 import pytest
 
 from tests.simulation.clients import SERVFAIL
@@ -50,7 +52,7 @@ def test_servers_on_both_sides_log_why_a_join_was_refused(cluster):
     s7.http("PUT", f"agent/join/{t1.ip}?wan=1")
     cluster.advance(1)
 
-    reason = f"{s1.ip} and {s7.ip} both have the datacenter name dc1. Give the new cluster"
+    reason = f"{s1.ip} and {s7.ip} both have the datacenter name dc1. If the new cluster"
     lines = [line for line in cluster.log.lines if reason in line]
     for node in s1, t1, s7:
         assert sum(node.name in line.split() for line in lines) == 1
@@ -131,3 +133,84 @@ def test_new_site_does_not_replace_the_global_service_list_before_its_first_elec
         for node in s1, t1:
             assert node.dns("web.service.dc1") == FIRST
             assert "new" not in str(node.get("catalog/services?global=1"))
+
+
+def refused_site(cluster, wan):
+    [s7] = cluster.start_unrelated("s7", services=[{"name": "web", "port": 81}])
+    s7.settings |= {"retry_join_wan": [wan.ip], "retry_interval_wan": "5s"}
+    s7.restart()
+    cluster.advance(3)
+    return s7
+
+
+def assert_name_is_withheld(cluster, node):
+    cluster.wait_until(lambda: "force-leave -wan s1.dc1`" in str(node.doctor()), within_s=200)
+    assert node.dns("new.service.dc1") == SERVFAIL
+    assert node.http("PUT", "kv/color?dc=dc1", "green").status == 500
+
+
+@pytest.mark.parametrize("rival", ["refused", "admitted", "same node name"])
+def test_rival_gets_the_name_by_force_leave_and_not_by_an_outage(cluster, rival):
+    s1, t1 = federation(cluster)
+    if rival == "refused":
+        refused_site(cluster, t1)
+    elif rival == "admitted":
+        new_site(cluster, "s7 s8", t1)
+    else:
+        s7 = refused_site(cluster, t1)
+        s7.settings["node_name"] = "s1"
+        s7.restart()
+
+    s1.power_off()
+    assert_name_is_withheld(cluster, t1)
+    s1.start()
+    cluster.wait_until(lambda: t1.http("PUT", "kv/color?dc=dc1", "red").status == 200)
+    assert s1.get("kv/color")
+
+    s1.power_off()
+    t1.restart()
+    assert_name_is_withheld(cluster, t1)
+    t1.put("agent/force-leave/s1.dc1?wan=1")
+    cluster.wait_until(lambda: t1.dns("web.service.dc1") == SECOND, within_s=120)
+
+
+def test_server_that_rejoins_or_is_added_during_the_outage_withholds_the_name(cluster):
+    s1, t1 = federation(cluster)
+    s7 = refused_site(cluster, t1)
+    t1.leave()
+    s1.power_off()
+    t1.settings["retry_join_wan"] = [s7.ip]
+    t1.start()
+    assert_name_is_withheld(cluster, t1)
+
+    [t2] = cluster.add("t2", bootstrap_expect=0)
+    t2.start()
+    assert_name_is_withheld(cluster, t2)
+    t1.put("agent/force-leave/s1.dc1?wan=1")
+    cluster.wait_until(lambda: t1.dns("web.service.dc1") == t2.dns("web.service.dc1") == SECOND)
+
+
+def test_rebuilt_datacenter_that_was_refused_gets_the_name_without_a_manual_step(cluster):
+    s1, t1 = federation(cluster)
+    [s7] = cluster.start_unrelated("s7", services=[{"name": "web", "port": 81}])
+    s1.power_off()
+    join = f"agent/join/{t1.ip}?wan=1"
+    assert "both have the datacenter name" in s7.http("PUT", join).text
+    cluster.wait_until(lambda: s7.http("PUT", join).status == 200, within_s=120)
+    cluster.wait_until(lambda: t1.dns("web.service.dc1") == SECOND, within_s=120)
+
+
+@pytest.mark.parametrize("was_answering", [True, False])
+def test_upgrade_does_not_change_whether_a_rival_answers(cluster, was_answering):
+    s1, t1 = federation(cluster)
+    refused_site(cluster, t1)
+    s1.power_off()
+    if was_answering:
+        cluster.wait_until(lambda: "s7.dc1" in t1.members(wan=True), within_s=120)
+    t1.stop()
+    file = t1.data_dir / "serf/wan-names.json"
+    file.write_text(json.dumps({"by_name": json.loads(file.read_text())["by_name"], "reaped": []}))
+    t1.start()
+    t1.restart()
+    cluster.advance(20)
+    assert t1.dns("web.service.dc1") == (SECOND if was_answering else SERVFAIL)

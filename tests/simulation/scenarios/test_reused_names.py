@@ -1,5 +1,7 @@
 """A host that reuses a node name or an address does not harm the host that is running."""
 
+import shutil
+
 import pytest
 
 from tests.simulation import clients
@@ -88,3 +90,103 @@ def test_reverse_name_of_a_reused_address_is_the_live_owner(cluster):
 
     c3.power_off()
     cluster.wait_until(lambda: reverse_names(s1, c1.ip) == ["web.service.dc1.svcmesh."])
+
+
+def test_join_names_the_setting_if_both_agents_advertise_one_address(cluster):
+    c1, c2 = nodes = cluster.add("c1 c2", advertise_addr="172.17.0.2", retry_join=[])
+    for node in nodes:
+        node.start()
+    assert "set advertise_addr to" in c2.http("PUT", f"agent/join/{c1.ip}").text
+    assert "both advertise 172.17.0.2:8301" in str(c2.get("agent/doctor"))
+
+
+def test_datacenter_with_the_address_of_the_local_server_is_unreachable(cluster):
+    s1, t1 = nodes = cluster.add("s1 t1", advertise_addr_wan="10.1.0.1")
+    s1.settings["retry_join_wan"] = []
+    for node in nodes:
+        node.start()
+    cluster.advance(6)
+    assert s1.dns("consul.service.dc2") == clients.SERVFAIL
+    assert all("set advertise_addr_wan" in str(node.get("agent/doctor")) for node in nodes)
+
+    del t1.settings["advertise_addr_wan"]
+    t1.restart()
+    cluster.wait_until(lambda: s1.dns("consul.service.dc2") == ("NOERROR", [8300]))
+    assert not any("advertise" in str(node.doctor()) for node in nodes)
+
+
+def test_new_host_joins_at_the_address_of_a_dead_host_that_has_not_failed_yet(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    [c2] = cluster.add("c2", retry_join=[])
+    c1.power_off()
+    del network.hosts[c1.ip]
+    c2.change_address(c1.ip)
+    c2.start()
+    c2.put(f"agent/join/{s1.ip}")
+    assert c2.members() == ["c1", "c2", "s1"]
+
+
+def test_agents_share_an_ip_address_on_different_ports(cluster):
+    c1, c2 = nodes = cluster.add("c1 c2", advertise_addr="172.17.0.2", retry_join=[])
+    c2.settings["ports"] = {"serf_lan": 9301}
+    for node in nodes:
+        node.start()
+    assert c2.http("PUT", f"agent/join/{c1.ip}:8301").status == 200
+
+
+@pytest.mark.parametrize("end", ["stop", "power_off"])
+def test_server_with_a_new_name_and_address_is_federated_within_seconds(cluster, end):
+    s1, t1 = cluster.start("s1 t1")
+    getattr(t1, end)()
+    t1.settings["node_name"] = "recreated"
+    t1.change_address("10.2.0.22")
+    t1.start()
+    cluster.advance(8)
+    assert s1.put("kv/color?dc=dc2", "green")
+    assert t1.put("kv/color?dc=dc1", "green")
+
+
+def start_copy(cluster, original, name, **settings):
+    [copy] = cluster.add(name, **settings)
+    copy.data_dir.mkdir()
+    shutil.copy(original.data_dir / "node-id", copy.data_dir)
+    copy.start()
+    cluster.advance(10)
+    return copy
+
+
+def test_copy_of_a_server_stays_out_of_the_wan_pool_while_the_original_restarts(cluster):
+    s1, t1 = cluster.start("s1 t1")
+    copy = start_copy(cluster, t1, "t2", retry_join=[], bootstrap_expect=3, retry_interval_wan="1s")
+    t1.stop()
+    cluster.advance(8)
+    assert s1.members(wan=True) == ["s1.dc1", "t1.dc2"]
+    assert "move its raft/ away" in str(copy.get("agent/doctor"))
+
+
+def test_server_reports_a_copy_after_the_original_has_left(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    copy = start_copy(cluster, c1, "c2")
+    c1.leave()
+    cluster.wait_until(lambda: "delete serf/duplicate-of.json" in str(s1.get("agent/doctor")))
+
+    (copy.data_dir / "serf/duplicate-of.json").unlink()
+    copy.restart()
+    cluster.wait_until(lambda: "c2" in s1.members())
+    assert "duplicate-of" not in str(s1.get("agent/doctor"))
+
+
+def test_renamed_only_server_without_its_node_id_is_told_to_restore_it(cluster):
+    [s1] = cluster.start("s1")
+    s1.stop()
+    file = s1.data_dir / "node-id"
+    node_id = file.read_text()
+    file.unlink()
+    s1.settings["node_name"] = "recreated"
+    s1.start()
+    cluster.advance(20)
+    assert f"write {node_id} to the node-id" in s1.get("agent/doctor")["Details"][0]["Advice"]
+
+    file.write_text(node_id)
+    s1.restart()
+    cluster.wait_until(cluster.leader)

@@ -32,6 +32,9 @@ class Pool:
             is_complete=lambda: self.is_complete,
         )
 
+    def members(self):
+        return []
+
     def present_count(self):
         return self.size
 

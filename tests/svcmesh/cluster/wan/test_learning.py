@@ -25,6 +25,7 @@ class NewServer:
             self,
             others=lambda: [("host", port) for port in range(len(self.others))],
             add_peers=self.peers.update,
+            add_claims=lambda _: None,
         )
         self.task = asyncio.create_task(self.learner.run())
 

@@ -17,8 +17,10 @@ def server(word):
     return DcServer("dc1", word, word, (word, 8300), not word.islower(), True, 0.1, None, tag)
 
 
-def resolve(claims, words, *, is_complete=True):
-    found = claims.resolve("dc1", [*map(server, words.split())], is_complete=is_complete)
+def resolve(claims, words, *, is_complete=True, has_unlisted=False):
+    found = claims.resolve(
+        "dc1", [*map(server, words.split())], is_complete=is_complete, has_unlisted=has_unlisted
+    )
     return " ".join(one.name for one in found)
 
 
@@ -51,22 +53,49 @@ def test_restarted_server_waits_for_the_saved_cluster_unless_it_is_known_to_have
     assert results == ["", "A", "B"]
 
 
-def test_known_rival_gives_the_name_back_until_the_last_server_of_the_first_has_left():
-    claims = NameClaims({"dc1": [("a",)]})
-    assert claims.unranked("dc1", [server("A"), server("B")]) == [("b",)]
-    claims.rank_last("dc1", [("b",)])
+@pytest.mark.parametrize(
+    ("history", "expected"),
+    [
+        pytest.param("a B", "a", id="outage"),
+        pytest.param("a CB", "a", id="the rival has recovered its quorum"),
+        pytest.param("a B ?", "a", id="the rival adds a server"),
+        pytest.param("a B; A B", "A", id="the holder returns"),
+        pytest.param("a B X", "X", id="rebuilt beside the rival"),
+        pytest.param("a B X; a B x", "x", id="outage of the rebuilt cluster"),
+        pytest.param("? B; X B", "X", id="the holder's only server lost its disk"),
+        pytest.param("B; A B", "B", id="the holder was removed"),
+    ],
+)
+def test_rival_gets_the_name_only_after_the_holder_is_removed(history, expected):
+    claims = NameClaims({"dc1": [("a",), ("stopped",), ("b",)]})
+    assert [resolve(claims, words) for words in history.split(";")][-1] == expected
+
+
+def test_holder_keeps_the_name_after_its_failed_servers_are_reaped():
+    assert resolve(NameClaims({"dc1": [("a",), ("b",)]}), "B", has_unlisted=True) == ""
+
+
+def test_only_the_leave_of_the_holders_last_server_ends_a_claim():
+    claims = NameClaims({"dc1": [("a",), ("b",)]})
     claims.release("dc1", (), [])
-    claims.release("dc1", ("a",), [server("a")])
-    assert [resolve(claims, words) for words in ("a B", "B", "A B")] == ["B", "B", "A"]
+    for cluster in "abx":
+        claims.release("dc1", (cluster,), [server("a")])
+    assert resolve(claims, "a B") == "a"
 
     claims.release("dc1", ("a",), [server("B")])
     assert resolve(claims, "A B") == "B"
 
 
+def test_cluster_that_answered_before_the_upgrade_answers_until_the_holder_returns():
+    claims = NameClaims({"dc1": [("a",), ("b",)]}, yielded=[("a",)])
+    assert [resolve(claims, words) for words in ("a B", "A B", "a B")] == ["B", "A", "a"]
+
+
 def test_claims_are_distinct_and_bounded():
     claims = NameClaims({"dc1": [("a",)]})
-    claims.rank_last("dc1", zip("abcdefgh"))
-    assert claims.by_name["dc1"] == [*zip("abcdefgh"[:CLAIMS_MAX])]
+    rivals = [(str(number),) for number in range(CLAIMS_MAX)]
+    claims.rank_last("dc1", [*rivals, ("a",)])
+    assert claims.by_name["dc1"] == [("a",), *rivals[1:]]
 
 
 def test_server_without_a_cluster_id_does_not_end_the_claim_of_a_failed_cluster():

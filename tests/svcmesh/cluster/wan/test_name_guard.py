@@ -8,7 +8,8 @@ import pytest
 from gossip.serf.events import MemberStatus
 from gossip.types import Address
 from svcmesh.cluster.lan.tags import STORE_TAG, wan_tags
-from svcmesh.cluster.wan.name_guard import REFUSAL_NOTICE, NameGuard
+from svcmesh.cluster.wan.name_guard import NameGuard
+from svcmesh.cluster.wan.refusal_notices import REFUSAL_NOTICE
 from svcmesh.cluster.wan.topology import wan_servers
 from tests.svcmesh.cluster.lan.test_lan import member
 
@@ -41,8 +42,8 @@ async def test_pool_in_which_another_cluster_has_the_name_is_refused_and_logged(
 
 async def test_refusal_notice_is_logged_once_and_only_for_a_name_in_use(caplog):
     guard = guard_of()
-    for name in b"", b"\xff", b"dc9", b"dc1", b"dc1":
-        guard.log_notice_untrusted(REFUSAL_NOTICE + name, RIVAL.address)
+    for name in b"", b"\xff", b"dc9", b'{"datacenter":"dc1","lineage":[]}', b"dc1", b"dc1":
+        guard.handle_notice_untrusted(REFUSAL_NOTICE + name, RIVAL.address)
     [line] = caplog.messages
     assert "10.0.0.1 and 10.0.0.2 both have the datacenter name dc1" in line
 

@@ -106,7 +106,7 @@ WRITE = Request("dc1", "method", 7, b"id", True, 0.0)
         (Forward("dc2", "method", 7, b"id", True, 0.0), ErrorCode.REFUSED),
         (Forward("dc1", "method", 7, b"id", True, 0.0), ErrorCode.REFUSED),
         (Execute("dc1", "method", 7, b"id", True, 0.0), ErrorCode.REFUSED),
-        (Execute("dc2", "method", 7, b"id", False, 0.0), ErrorCode.NO_PATH),
+        (Execute("dc2", "method", 7, b"id", False, 0.0), ErrorCode.UNREACHABLE),
         (Execute("dc1", "raft.message", 7, b"id", False, 0.0), ErrorCode.UNKNOWN_METHOD),
     ],
 )

@@ -79,7 +79,7 @@ def test_catalog_that_is_partial_because_of_a_peer_is_reported() -> None:
 def test_conflicting_node_id_suggests_a_copied_data_dir() -> None:
     why = "10.0.0.1: Member 'c1' has conflicting node ID '6238b4cf-47ae-457b-b8eb-a2cda246f50c'"
     (text,) = messages(PoolFacts(is_isolated=True, joins=[JoinFacts("the cluster", why, 100.0)]))
-    assert text.endswith("Delete node-id from one copy and restart there.")
+    assert "Delete node-id from one copy and restart there. If that copy is a server" in text
 
 
 def test_duplicate_name_is_reported_with_both_addresses() -> None:
