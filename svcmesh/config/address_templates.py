@@ -21,6 +21,7 @@ from svcmesh.config.address_selectors import (
     sort,
     unique,
 )
+from svcmesh.config.interfaces import first_stable
 from svcmesh.errors import ConfigError
 
 HostAddresses = Callable[[], Addresses]
@@ -55,6 +56,12 @@ def expand(text: str, host_addresses: HostAddresses, *, at: str) -> str:
         return _TEMPLATE.sub(evaluate, text)
     except TemplateError as error:
         raise ConfigError(f"{at}: unable to parse address template {text}: {error}") from None
+
+
+def expand_each(text: str, host_addresses: HostAddresses, *, at: str) -> dict[str, list[str]]:
+    """Return the addresses that each template in `text` finds; see `expand`."""
+    templates = (match[0] for match in _TEMPLATE.finditer(text))
+    return {one: expand(one, host_addresses, at=at).split() for one in templates}
 
 
 def _evaluate(expression: str, addresses: Addresses) -> str:
@@ -117,7 +124,8 @@ def _source(words: Sequence[str], addresses: Addresses) -> Addresses | str:
             found = _preferred(addresses, preferred, interface)
         case _:
             raise TemplateError(f"unsupported function or arguments: {' '.join(words)}")
-    return " ".join(str(address.ip) for address in (found if name.endswith("s") else found[:1]))
+    chosen = found if name.endswith("s") else first_stable(found)
+    return " ".join(str(address.ip) for address in chosen)
 
 
 def _stage(words: Sequence[str], addresses: Addresses) -> Addresses | str:
@@ -128,6 +136,8 @@ def _stage(words: Sequence[str], addresses: Addresses) -> Addresses | str:
             return exclude(addresses, selector, wanted)
         case ["sort", keys]:
             return sort(addresses, keys)
+        case ["limit", "1"]:
+            return first_stable(addresses)
         case ["limit", count] if count.isdecimal():
             return addresses[: int(count)]
         case ["offset", count] if count.removeprefix("-").isdecimal():
@@ -135,7 +145,7 @@ def _stage(words: Sequence[str], addresses: Addresses) -> Addresses | str:
         case ["unique", selector]:
             return unique(addresses, selector)
         case ["attr", selector]:
-            return "".join(attribute(address, selector) for address in addresses[:1])
+            return "".join(attribute(address, selector) for address in first_stable(addresses))
         case ["join", selector, separator]:
             return separator.join(attribute(address, selector) for address in addresses)
         case _:
@@ -164,7 +174,7 @@ def _forwardable(addresses: Addresses) -> Addresses:
 
 
 def _preferred(addresses: Addresses, text: str, interface: str) -> Addresses:
-    """Return the address in `text` if the host has it, or else its successors, best first.
+    """Return the address in `text` if the host has it, and then its successors, best first.
 
     A successor is on `interface`, and of the same kind: IPv4 or IPv6, private or public. An address
     without a network (/32) is usually a floating one, so it succeeds only another such address.
@@ -173,8 +183,7 @@ def _preferred(addresses: Addresses, text: str, interface: str) -> Addresses:
         wanted = ipaddress.ip_interface(text)
     except ValueError:
         raise TemplateError(f"expected an address such as 10.0.0.7/24, not {text!r}") from None
-    if kept := [address for address in addresses if address.ip == wanted.ip]:
-        return kept
+    kept = [address for address in addresses if address.ip == wanted.ip]
     successors = [
         address
         for address in addresses
@@ -183,4 +192,4 @@ def _preferred(addresses: Addresses, text: str, interface: str) -> Addresses:
         and (address.ip.version, address.ip.is_global) == (wanted.version, wanted.ip.is_global)
         and (address.network.num_addresses > 1 or wanted.network.num_addresses == 1)
     ]
-    return sorted(successors, key=lambda address: address.network != wanted.network)
+    return kept + sorted(successors, key=lambda address: address.network != wanted.network)

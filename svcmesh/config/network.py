@@ -87,7 +87,7 @@ def choose_advertise_address(
 
     Detection applies to a wildcard `bind_addr`. For `::`, it looks for the only public IPv6
     address. Otherwise it looks for the only private IPv4 address, or uses loopback if the host has
-    no other IPv4 address.
+    no other IPv4 address. Unusable and expiring addresses count only if there are no others.
 
     Raises:
         ConfigError: `given` is a wildcard, or detection finds no address or several.
@@ -100,22 +100,24 @@ def choose_advertise_address(
         return bind_addr
     if bind_addr == "::":
         found = [
-            str(address.ip)
+            address
             for address in host_addresses()
             if address.ip.version == 6 and address.ip.is_global
         ]
         kind, family = "public", "IPv6"
     else:
         addresses = [address for address in host_addresses() if address.ip.version == 4]
-        found = [str(address.ip) for address in addresses if address.is_private]
+        found = [address for address in addresses if address.is_private]
         if all(address.ip.is_loopback for address in addresses):
             # As in Consul, a host with only loopback runs as a single-node cluster.
-            found = [str(address.ip) for address in addresses]
+            found = addresses
         kind, family = "private", "IPv4"
+    found = [address for address in found if address.is_usable] or found
+    found = [address for address in found if not address.is_expiring] or found
     if len(found) == 1:
-        return found[0]
+        return str(found[0].ip)
     text = f"Multiple {kind} {family} addresses" if found else f"No {kind} {family} address"
-    listed = f" Found: {', '.join(found)}" if found else ""
+    listed = f" Found: {', '.join(str(address.ip) for address in found)}" if found else ""
     raise ConfigError(f"{text} found. Please configure one with 'bind' and/or 'advertise'.{listed}")
 
 

@@ -4,17 +4,22 @@ The agent starts anyway, so these are warnings.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from ipaddress import ip_address
 from typing import Final
 
-from svcmesh.config.address_templates import HostAddresses
+from svcmesh.config.address_templates import HostAddresses, expand_each
 from svcmesh.config.advice import ConfigWarning
 from svcmesh.config.interfaces import InterfaceAddress
 from svcmesh.config.settings.agent import AgentConfig
 
 _CHOOSING_FUNCTION: Final = re.compile(r"GetPrivate|GetPreferredIP")
 """Matches the template functions whose address svcmesh chose, at startup or in `svcmesh init`."""
+
+LISTENER_PATHS: Final = (
+    "client_addr",
+    *(f"addresses.{name}" for name in ("dns", "http", "https", "grpc", "grpc_tls")),
+)
 
 
 def reachable_addresses(addresses: Iterable[InterfaceAddress]) -> list[InterfaceAddress]:
@@ -31,12 +36,33 @@ def describe_addresses(addresses: Iterable[InterfaceAddress]) -> str:
 
 
 def address_warnings(config: AgentConfig, host_addresses: HostAddresses) -> list[ConfigWarning]:
-    """Return the warnings about the LAN and WAN addresses.
+    """Return the warnings about the LAN, WAN and client addresses.
 
-    `host_addresses` is called only if the LAN address was chosen automatically.
+    `host_addresses` is called only if an address was chosen automatically.
     """
     warnings = (_automatic_address_warning(config, host_addresses), _wan_rpc_warning(config))
-    return [warning for warning in warnings if warning]
+    return [*filter(None, warnings), *_listener_warnings(config, host_addresses)]
+
+
+def _listener_warnings(
+    config: AgentConfig, host_addresses: HostAddresses
+) -> Iterator[ConfigWarning]:
+    """Warn about each template without a listener, as for a bridge that Docker creates late."""
+    bound = {*config.dns_addrs, *config.http_addrs, *config.https_addrs}
+    bound.update(config.grpc_addrs, config.grpc_tls_addrs)
+    for path in LISTENER_PATHS:
+        text = str(config.values.get(path, ""))
+        for template, found in expand_each(text, host_addresses, at=path).items():
+            if not found:
+                yield ConfigWarning(
+                    f"{path}: {template} finds no address on this host, so it adds no listener",
+                    "Remove it, or restart the agent once the interface has an address",
+                )
+            elif bound.isdisjoint(found):
+                yield ConfigWarning(
+                    f"{path}: {template} now finds {found[0]}, on which the agent does not listen",
+                    "Restart the agent",
+                )
 
 
 def _automatic_address_warning(

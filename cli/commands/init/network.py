@@ -7,7 +7,7 @@ from ipaddress import ip_address
 
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.address_templates import private_interfaces
-from svcmesh.config.interfaces import InterfaceAddress, host_addresses
+from svcmesh.config.interfaces import InterfaceAddress, first_stable, host_addresses
 from svcmesh.config.network import UNIX
 from svcmesh.config.reachability import describe_addresses, reachable_addresses
 from svcmesh.lib.golang.formats import join_host_port, os_reason
@@ -34,14 +34,17 @@ def default_bind(options: Options) -> str:
     for one in addresses:
         # If a server is reached through a local bridge, a fixed address shows that it is intended.
         if str(one.ip) == chosen and not (options.join and one.is_local_bridge):
-            return f"{{{{ GetPreferredIP `{chosen}/{one.network.prefixlen}` `{one.name}` }}}}"
+            # The source address of a connection is a temporary one, if the host has any.
+            [best] = first_stable([one, *(other for other in addresses if other.name == one.name)])
+            return f"{{{{ GetPreferredIP `{best.ip}/{best.network.prefixlen}` `{one.name}` }}}}"
     return chosen
 
 
 def _private_address(addresses: list[InterfaceAddress]) -> str:
     """Return the best private address, or "" on a host that has only loopback addresses."""
     reachable = reachable_addresses(addresses)
-    private = [str(one.ip) for one in private_interfaces(reachable or addresses)]
+    found = private_interfaces(reachable or addresses)
+    private = [*dict.fromkeys(str(one.ip) for one in (*first_stable(found), *found))]
     if reachable and not private:
         raise CommandError(
             "This host has no private address that other hosts can reach. Nothing was changed. "
