@@ -143,8 +143,9 @@ def test_restore_lists_revoked_tokens_that_are_valid_again(
     api.answer("/v1/acl/tokens", [kept])
     api.then("/v1/acl/tokens", [kept, revoked])
     out = run("snapshot", "restore", "s.snap").out
-    back = "Token b (ann) had been revoked and is now valid again"
-    assert out.splitlines() == ["Restored snapshot", back]
+    back = "Token b (ann) was added by the restore"
+    assert out.splitlines()[:-1] == ["Restored snapshot", back]
+    assert "If you revoked any of these" in out
 
 
 def test_restore_lists_join_tokens_that_are_valid_again(
@@ -159,8 +160,8 @@ def test_restore_lists_join_tokens_that_are_valid_again(
     )
     api.answer("/v1/acl/join-tokens", [kept])
     api.then("/v1/acl/join-tokens", [kept, revoked, expired])
-    back = "Join token b (server) had been revoked and is now valid again"
-    assert run("snapshot", "restore", "s.snap").out.splitlines() == ["Restored snapshot", back]
+    back = "Join token b (server) was added by the restore"
+    assert run("snapshot", "restore", "s.snap").out.splitlines()[1:-1] == [back]
 
 
 def token(accessor: str, created: str = "", node: str = "") -> dict[str, object]:
@@ -177,8 +178,8 @@ def test_restore_names_the_hosts_that_lost_their_agent_tokens(
     kept = token("a", node="old")
     api.answer("/v1/acl/tokens", [kept, token("b", node="new"), token("c", "June", "reused")])
     api.then("/v1/acl/tokens", [kept, token("c", "May", "reused")])
-    _, revived, hosts, advice = run("snapshot", "restore", "s.snap").out.splitlines()
-    assert revived == "Token c had been revoked and is now valid again"
+    _, revived, _, hosts, advice = run("snapshot", "restore", "s.snap").out.splitlines()
+    assert revived == "Token c was added by the restore"
     assert hosts.endswith("newer than the snapshot: new, reused")
     assert "svcmesh init -join" in advice
 
@@ -223,7 +224,7 @@ def test_restore_that_invalidates_the_callers_token_explains_which_to_use(
     # Tokens from a Consul snapshot are not reported as revoked.
     api.answer("/v1/acl/tokens", [token("a")])
     api.then("/v1/acl/tokens", [token("a"), token("b")])
-    assert ("been revoked" in run("snapshot", "restore", "s.snap").out) is not is_from_consul
+    assert ("was added" in run("snapshot", "restore", "s.snap").out) is not is_from_consul
 
 
 @pytest.mark.parametrize(

@@ -56,6 +56,13 @@ class Records:
         """
         return self._client.send(method, _url_path(path), body=body)
 
+    def replication_source(self) -> str:
+        """Return the primary datacenter if this is a secondary one, or "". This needs no token."""
+        try:
+            return str(self._client.get("/v1/acl/replication")["SourceDatacenter"])
+        except ApiError:
+            return ""
+
     def leader(self) -> str:
         """Return the leader's address, or "" if it is unknown. This needs no token."""
         try:

@@ -49,6 +49,11 @@ def _reset_instructions(records: Records, error: ApiError) -> str:
     found = re.search(r"reset index: (\d+)", str(error))
     if found is None:
         return ""
+    if primary := records.replication_source():
+        return (
+            f"\nThis datacenter replicates its ACLs from {primary} and needs no bootstrap. Use the "
+            f"management token of {primary}"
+        )
     leader = records.leader()
     return (
         f"\nIf the management token is lost, write {found[1]} into the file acl-bootstrap-reset in "

@@ -111,7 +111,7 @@ def restore(
 
     All servers restore at the same Raft index. Sessions, locks and ACL tokens are restored too.
     Tokens revoked since the snapshot was saved become valid again, and newer ones are lost. The
-    output lists the former, and the hosts that have lost their agent tokens.
+    output lists the tokens that the restore added, and the hosts that have lost their agent tokens.
 
     FILE can also come from `consul snapshot save`. Run `svcmesh snapshot inspect` first to see
     which of its records svcmesh does not support. The output lists the records that were omitted.

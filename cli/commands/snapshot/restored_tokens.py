@@ -1,4 +1,4 @@
-"""Reports the tokens that a restore has revived, and the hosts whose agent tokens it dropped."""
+"""Reports the tokens that a restore has added, and the hosts whose agent tokens it dropped."""
 
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
@@ -77,19 +77,21 @@ def describe_changes(
             "saved, delete them again. `svcmesh doctor` lists the hosts that joined later and have "
             "no agent token"
         )
-    else:
-        yield from _revived(before, after)
+    elif added := [*_added(before, after)]:
+        # A missing token need not have been deleted: a rebuilt secondary has only the global ones.
+        yield from added
+        yield "If you revoked any of these after the snapshot, delete them again. Keep the others"
     lost = (info for version, info in before.acl.items() if version not in after.acl)
     if nodes := sorted({node for info in lost for node in info.nodes}):
         yield f"These hosts lost agent tokens that are newer than the snapshot: {', '.join(nodes)}"
         yield REPLACE_TOKEN
 
 
-def _revived(before: Tokens, after: Tokens) -> Iterator[str]:
+def _added(before: Tokens, after: Tokens) -> Iterator[str]:
     for version in sorted(after.acl.keys() - before.acl.keys()):
         description = after.acl[version].description
         name = f"{version.accessor} ({description})" if description else version.accessor
-        yield f"Token {name} had been revoked and is now valid again"
+        yield f"Token {name} was added by the restore"
     for id_, role in (after.join or {}).items():
         if before.join is not None and id_ not in before.join:
-            yield f"Join token {id_} ({role}) had been revoked and is now valid again"
+            yield f"Join token {id_} ({role}) was added by the restore"
