@@ -125,6 +125,9 @@ def test_new_host_joins_at_the_address_of_a_dead_host_that_has_not_failed_yet(cl
     c2.put(f"agent/join/{s1.ip}")
     assert c2.members() == ["c1", "c2", "s1"]
 
+    cluster.wait_until(lambda: s1.members(FAILED))
+    assert "Another member now has its address" in str(s1.get("agent/doctor"))
+
 
 def test_agents_share_an_ip_address_on_different_ports(cluster):
     c1, c2 = nodes = cluster.add("c1 c2", advertise_addr="172.17.0.2", retry_join=[])

@@ -286,19 +286,11 @@ async def test_cluster_regains_its_name_only_if_it_responded_beside_its_rival(rt
 
 
 @virtual_time
-@pytest.mark.parametrize(("has_returned", "at_first"), [(False, ["new"]), (True, [])])
-async def test_restarted_server_does_not_wait_for_a_replaced_cluster(has_returned, at_first):
-    old, new = wan_server("old.dc2"), wan_server("new.dc2", store="1:other")
-    agent = await Server().start_wan(old, new)
-    agent.wan_gossip.diagnose.return_value = SimpleNamespace(udp_rtt_s=0.1, tcp_rtt_s=None)
-    await asyncio.sleep(RECONNECT_S + 1)
-    agent.wan_gossip.see(replace(old, status=FAILED))
-    agent.wan_gossip.reap("old.dc2")
-    if has_returned:
-        agent.wan_gossip.see(old)
-    await asyncio.sleep(1)
-    saved = {name_guard.FILE: agent.disk.data_dir.load(name_guard.FILE, bytes)}
-    restarted = await Server(saved).start_wan(new)
+@pytest.mark.parametrize(("reaped", "at_first"), [([["first"]], ["new"]), ([], [])])
+async def test_upgraded_server_does_not_wait_for_a_replaced_cluster(reaped, at_first):
+    old, new = wan_server("old.dc2", store="1:first"), wan_server("new.dc2", store="1:other")
+    saved = {"by_name": {"dc2": [["first"], ["other"]]}, "reaped": reaped}
+    restarted = await Server({name_guard.FILE: msgspec.json.encode(saved)}).start_wan(new)
     assert restarted.names("dc2") == at_first
     restarted.wan_gossip.see(old)
     assert restarted.names("dc2") == ["old"]
