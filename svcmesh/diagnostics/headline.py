@@ -33,10 +33,7 @@ def headline(problems: Sequence[Problem]) -> str:
         # The other problems may not be real.
         return _describe(first)
     groups = _leading_groups([*_groups(problems)])
-    causes = [group[0] for group in groups]
-    effects = [one for group in groups for one in group[1:] if one.subject is Subject.SERVICE]
-    text = _describe_together(causes)
-    text += _describe_effects(first, effects) if effects or causes[1:] else _only_cause(first)
+    text = _describe_lookup_name(groups) or _describe_groups(groups)
     covered = {problem.ref for group in groups for problem in group}
     others = [
         problem
@@ -72,6 +69,25 @@ def _leading_groups(groups: Sequence[Sequence[Problem]]) -> Sequence[Sequence[Pr
     return groups[:1]
 
 
+def _describe_lookup_name(groups: Sequence[Sequence[Problem]]) -> str:
+    """Return the summary of a name such as `primary.db` if it explains all outages, or ""."""
+    outages = [one for group in groups for one in group if one.severity is Severity.OUTAGE]
+    refs = {one.ref for one in outages}
+    roots = [one for one in outages if one.under not in refs]
+    if len(roots) != 1 or not roots[0].lookup_name:
+        return ""
+    # The summary names a failed node, but not a zone or any other cause.
+    first = groups[0][0]
+    return roots[0].summary if first is roots[0] or first.is_host_up is not None else ""
+
+
+def _describe_groups(groups: Sequence[Sequence[Problem]]) -> str:
+    first, *others = causes = [group[0] for group in groups]
+    effects = [one for group in groups for one in group[1:] if one.subject is Subject.SERVICE]
+    suffix = _describe_effects(first, effects) if effects or others else _only_cause(first)
+    return _describe_together(causes) + suffix
+
+
 def _describe_together(causes: Sequence[Problem]) -> str:
     first = causes[0]
     if len(causes) == 1:
@@ -92,7 +108,7 @@ def _describe_effects(first: Problem, effects: Sequence[Problem]) -> str:
     root, *others = down
     is_chain = others and all(problem.under == root.ref for problem in others)
     if is_chain and first.subject not in (Subject.SERVICE, Subject.ZONE):
-        return f": {root.name} is down, taking down {_names(others)}"
+        return f": {_name(root)} is down, taking down {_names(others)}"
     return f", taking down {_names(down)}"
 
 
@@ -142,6 +158,8 @@ def _in_maintenance(problems: Sequence[Problem]) -> str:
 
 
 def _name(problem: Problem) -> str:
+    if problem.lookup_name:
+        return problem.lookup_name
     needs_label = problem.subject is Subject.ZONE or not problem.name
     return subject_label(problem.subject, problem.name) if needs_label else problem.name
 

@@ -134,6 +134,8 @@ class Problem(Struct, frozen=True):
     """Number of service instances that the problem affects, which orders equally severe ones."""
     is_host_up: bool | None = None
     """For a node whose agent has failed, whether its host still responds. Otherwise None."""
+    lookup_name: str = ""
+    """For the outage of a name whose service may still be up, that name, such as `primary.db`."""
 
     @property
     def ref(self) -> Ref:

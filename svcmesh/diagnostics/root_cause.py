@@ -79,7 +79,7 @@ def _group_repeats(groups: Iterable[list[Problem]]) -> Iterator[list[Problem]]:
 def _reason(problem: Problem) -> object:
     """Return a key that is equal for problems that can be listed as one entry, else None."""
     texts = tuple(cause.text for cause in problem.causes)
-    if not problem.name:
+    if not problem.name or problem.lookup_name:
         return None
     if problem.subject is not Subject.SERVICE:
         # A node's entry lists its services, so nodes stay separate.
@@ -173,7 +173,8 @@ def _blamed_healthy_services(problems: Sequence[Problem]) -> Iterator[Problem]:
         is_failing_service = problem.subject is Subject.SERVICE and problem.severity in _UNAVAILABLE
         if is_failing_service and not listed.intersection(problem.blames):
             for ref in problem.blames[:1]:
-                dependents[ref].append(problem)
+                if ref.subject is Subject.SERVICE:
+                    dependents[ref].append(problem)
     for ref, others in dependents.items():
         if len(others) < _DEPENDENTS_MIN:
             continue

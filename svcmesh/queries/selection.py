@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 from msgspec import Struct
 
 from svcmesh.catalog.records import HealthStatus, QueryRecord
-from svcmesh.catalog.view.rows import ServiceRow
+from svcmesh.catalog.view.rows import CheckRow, ServiceRow
 
 NEAR_AGENT: Final = "_agent"
 NEAR_IP: Final = "_ip"
@@ -51,33 +51,46 @@ class Selection(Struct, frozen=True):
 
         The service name is not compared.
         """
-        return self._is_healthy(row) and self._has_tags(row) and self._has_metadata(row)
+        return not self.excluding_checks(row) and self._has_tags(row) and self._has_metadata(row)
 
     def matches_ignoring_health(self, row: ServiceRow) -> bool:
         """Return whether an instance has the right service name, tags and metadata."""
         is_of_service = row.record.name.lower() == self.service
         return is_of_service and self._has_tags(row) and self._has_metadata(row)
 
-    def _is_healthy(self, row: ServiceRow) -> bool:
-        for check in chain(row.node.node_checks, row.checks):
-            status = check.record.status
-            if status == HealthStatus.PASSING or check.record.id in self.ignored_checks:
-                continue
-            if self.only_passing or status == HealthStatus.CRITICAL:
-                return False
-        return True
+    def mismatch(self, row: ServiceRow) -> str:
+        """Describe a tag or metadata criterion that an instance does not meet, or return ""."""
+        tags = {tag.lower() for tag in row.record.tags}
+        for tag in self.tags:
+            if not _meets(tag, tags):
+                return f"it has the tag {tag[1:]}" if tag[:1] == "!" else f"it has no tag {tag}"
+        return "" if self._has_metadata(row) else "its metadata, or its node's, does not match"
+
+    def excluding_checks(self, row: ServiceRow) -> list[CheckRow]:
+        """Return the checks of an instance and its node that make it unhealthy for this query."""
+        return [
+            check
+            for check in chain(row.node.node_checks, row.checks)
+            if check.record.status != HealthStatus.PASSING
+            and check.record.id not in self.ignored_checks
+            and (self.only_passing or check.record.status == HealthStatus.CRITICAL)
+        ]
 
     def _has_tags(self, row: ServiceRow) -> bool:
         if not self.tags:
             return True
         tags = {tag.lower() for tag in row.record.tags}
-        return all(tag[1:] not in tags if tag.startswith("!") else tag in tags for tag in self.tags)
+        return all(_meets(tag, tags) for tag in self.tags)
 
     def _has_metadata(self, row: ServiceRow) -> bool:
         node_meta, service_meta = row.node.body.meta, row.record.meta
         return all(node_meta.get(key) == value for key, value in self.node_meta) and all(
             service_meta.get(key) == value for key, value in self.service_meta
         )
+
+
+def _meets(criterion: str, tags: set[str]) -> bool:
+    return criterion[1:] not in tags if criterion.startswith("!") else criterion in tags
 
 
 def nearest_first(rows: Sequence[T], distances: Sequence[float], near: str) -> list[T]:

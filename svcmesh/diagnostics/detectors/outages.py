@@ -7,8 +7,9 @@ from msgspec.structs import replace
 
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.view.change_log import Change
+from svcmesh.diagnostics.detectors.name_causes import deregistration_cause, with_name_causes
 from svcmesh.diagnostics.detectors.routing import unanswered_problem
-from svcmesh.diagnostics.detectors.services import CAUSES_MAX
+from svcmesh.diagnostics.detectors.services import CAUSES_MAX, CatalogProblems
 from svcmesh.diagnostics.outages import Unanswered
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Ref, Severity, Subject
 
@@ -16,7 +17,10 @@ _CLIENTS: Final = "`svcmesh lookups -failed` lists its clients."
 
 
 def with_unanswered(
-    problems: Iterable[Problem], names: Iterable[Unanswered], result_filter: ResultFilter
+    problems: Iterable[Problem],
+    names: Sequence[Unanswered],
+    catalog: CatalogProblems,
+    result_filter: ResultFilter,
 ) -> Generator[None, None, list[Problem]]:
     """Return the `problems` that checks reveal, and a problem for each name that they miss.
 
@@ -25,6 +29,9 @@ def with_unanswered(
     """
     found = list(problems)
     down = {problem.ref for problem in found if problem.severity is Severity.OUTAGE}
+    without_answer = down | {
+        Ref(Subject.SERVICE, one.service.lower()) for one in names if one.routed is None
+    }
     withdrawn = set[Ref]()
     positions = {problem.ref: at for at, problem in reversed([*enumerate(found)])}
     # A service's own name is shorter than its other names, and explains them.
@@ -38,53 +45,63 @@ def with_unanswered(
             listed.add(ref)
         severity = Severity.WITHDRAWN if one.is_withdrawn else Severity.OUTAGE
         if one.is_denied:
-            found.append(_denied(one.service))
+            found.append(_denied(one))
         elif one.routed is not None:
             problem = unanswered_problem(one.routed, severity, result_filter)
-            found.append(replace(problem, blames=one.blames))
+            if one.is_withdrawn:
+                found.append(replace(problem, blames=one.blames))
+                continue
+            problem = yield from with_name_causes(problem, one, catalog, result_filter)
+            # The lesser problem of a target's service can be about instances of other names.
+            blames = [
+                blamed
+                for blamed in one.blames
+                if blamed in without_answer or blamed.subject is not Subject.SERVICE
+            ]
+            found.append(replace(problem, blames=(*blames, *problem.blames)))
         elif one.departures is not None:
             readable = [*filter(result_filter.change, one.departures)]
-            found.append(_vanished(one.service, severity, readable))
+            found.append(_vanished(one, severity, readable))
         elif one.name == ref.name and ref in positions:
             # The instances are in maintenance, flapping or starting.
             found[positions[ref]] = replace(found[positions[ref]], severity=severity)
+        elif one.is_withdrawn:
+            found.append(_without_instance(one, severity))
         else:
-            # Date an outage by the service's failing instances, if it has any.
-            is_dated = ref in positions and one.since_utc is None
-            since_utc = found[positions[ref]].since_utc if is_dated else one.since_utc
-            what = f"the name {one.name}" if one.name else "a prepared query"
-            instance = "instance in service" if one.is_withdrawn else "healthy instance"
-            text = f"has no {instance} for {what}, which is still looked up"
-            source = ProblemSource(Subject.SERVICE, one.service)
-            found.append(
-                source.problem(severity, text, _CLIENTS, since_utc=since_utc, is_predicate=True)
-            )
+            problem = _without_instance(one, severity)
+            found.append((yield from with_name_causes(problem, one, catalog, result_filter)))
     return found
 
 
-def _denied(service: str) -> Problem:
-    return ProblemSource(Subject.SERVICE, service).problem(
+def _without_instance(name: Unanswered, severity: Severity) -> Problem:
+    what = f"the name {name.name}" if name.name else "a prepared query"
+    instance = "instance in service" if name.is_withdrawn else "healthy instance"
+    return ProblemSource(Subject.SERVICE, name.service).problem(
+        severity,
+        f"has no {instance} for {what}, which is still looked up",
+        _CLIENTS,
+        since_utc=name.since_utc,
+        is_predicate=True,
+    )
+
+
+def _denied(name: Unanswered) -> Problem:
+    return ProblemSource(Subject.SERVICE, name.service).problem(
         Severity.OUTAGE,
         "is hidden by ACLs from DNS clients that used to resolve it",
         f"Let the token for DNS read the service and its nodes, or stop its clients. {_CLIENTS}",
+        since_utc=name.since_utc,
         causes=(Cause("ACLs deny the token for DNS"),),
         is_predicate=True,
     )
 
 
-def _vanished(service: str, severity: Severity, departures: Sequence[Change]) -> Problem:
-    return ProblemSource(Subject.SERVICE, service).problem(
+def _vanished(name: Unanswered, severity: Severity, departures: Sequence[Change]) -> Problem:
+    return ProblemSource(Subject.SERVICE, name.service).problem(
         severity,
         "is no longer registered, but is still looked up",
         "Register it again, or reconfigure its clients. `svcmesh lookups -failed` lists them.",
-        since_utc=departures[0].at_utc if departures else None,
-        causes=tuple(
-            Cause(
-                f"{one.service_id} was deregistered {one.text or 'on request'}",
-                one.node,
-                since_utc=one.at_utc,
-            )
-            for one in departures[:CAUSES_MAX]
-        ),
+        since_utc=departures[0].at_utc if departures else name.since_utc,
+        causes=tuple(map(deregistration_cause, departures[:CAUSES_MAX])),
         is_predicate=True,
     )

@@ -204,6 +204,30 @@ class CatalogProblems:
             for check in (*self._node_checks.get(node, ()), *self._flapping_nodes.get(node, ()))
         ]
 
+    def with_causes(
+        self, outage: Problem, failing: Iterable[tuple[CheckRow, ServiceRow]]
+    ) -> Generator[None, None, Problem]:
+        """Explain an outage by the `failing` checks that the caller can read. Call `find` first."""
+        may_read = self._result_filter.instances
+        checks = [(check, row) for check, row in failing if may_read is None or may_read(row)]
+        if not checks:
+            return outage
+        rows = [*dict.fromkeys(row for _, row in checks)]
+        reasons = yield from self._reasons(checks)
+        if any(check.record.service_id for check, _ in checks):
+            blames = _mentioned_services(reasons.causes)
+        else:
+            blames = self._blamed(reasons.causes, rows, is_out=True)
+        return replace(
+            outage,
+            since_utc=reasons.last_utc or outage.since_utc,
+            causes=reasons.causes,
+            more_causes=reasons.more,
+            about=_about(rows),
+            blames=blames,
+            instance_count=len(rows),
+        )
+
     def members(self) -> Iterator[NodeRecord]:
         """Iterate over the nodes that have an agent, and that the caller can read."""
         nodes = filter(self._result_filter.nodes, [*self._view.nodes()])
@@ -288,11 +312,7 @@ class CatalogProblems:
             latest = [cause.node.lower() for cause in causes if cause.is_node_failure]
             keys = dict.fromkeys([*latest, *(node.key for node in lost)])
             return tuple(Ref(Subject.NODE, key) for key in keys)
-        most = causes[0].count
-        names = dict.fromkeys(
-            name for cause in causes if cause.count == most for name in cause.names
-        )
-        return tuple(Ref(Subject.SERVICE, name.lower()) for name in names)
+        return _mentioned_services(causes)
 
     def _node(self, node: NodeRow) -> Generator[None, None, Problem]:
         steady = self._node_checks.get(node, [])
@@ -468,6 +488,13 @@ class CatalogProblems:
             has_reason=has_reason,
             is_node_failure=is_serf_check(check) and flaps is None,
         )
+
+
+def _mentioned_services(causes: Sequence[Cause]) -> tuple[Ref, ...]:
+    """Return the other services that the most frequent causes mention."""
+    most = causes[0].count
+    names = dict.fromkeys(name for cause in causes if cause.count == most for name in cause.names)
+    return tuple(Ref(Subject.SERVICE, name.lower()) for name in names)
 
 
 def _is_expected(check: CheckRow) -> bool:

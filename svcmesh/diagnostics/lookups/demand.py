@@ -42,6 +42,13 @@ def longest_pause_s(old: Row, new: Row) -> int:
     return max(old.pause_s or 0, new.last_utc - old.last_utc) if _is_same_series(old, new) else 0
 
 
+def failing_since_utc(old: Row | None, new: Row) -> int:
+    """Return the `failing_since_utc` of the row `new`, which replaces `old`."""
+    if old is not None and _is_same_series(old, new):
+        return old.failing_since_utc or old.last_utc
+    return new.last_utc if new.is_failing else 0
+
+
 def lasting_departure(old: Row, new: Row) -> Departure | None:
     """Return the departure of the row `old` if it also explains `new`, which replaces it."""
     # While an agent is being cut off, it wrongly considers the instances' hosts failed.
@@ -79,7 +86,8 @@ def find_asked_names(
     for key, left_s in islice(found.items(), ASKED_NAMES_MAX):
         yield
         departure = best_departure(own_departure(engine, log, *key), reported[key])
-        names.append(AskedName(*key, left_s, departure, key in denied))
+        since_utc = min(filter(None, (row.failing_since_utc for row in reported[key])), default=0)
+        names.append(AskedName(*key, left_s, departure, key in denied, since_utc))
     return names
 
 

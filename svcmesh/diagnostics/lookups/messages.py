@@ -63,6 +63,8 @@ class AskedName(Struct, frozen=True, array_like=True, gc=False):
     """How instances last left the name, as far as the server and its clients' agents know."""
     is_denied: bool = False
     """Whether ACLs hide the name from a DNS client that has resolved it before."""
+    failing_since_utc: Time = 0
+    """When the lookups of its clients began to fail, or 0 if unknown."""
 
 
 class ListAskedNames(LenientNodeRpc[list[AskedName]], frozen=True):

@@ -6,7 +6,7 @@ from typing import Final
 
 from dnsserver.records import NOERROR
 from svcmesh.diagnostics.lookups.counts import FloodFilter, Key, LookupCounts, Protocol
-from svcmesh.diagnostics.lookups.demand import lasting_departure, longest_pause_s
+from svcmesh.diagnostics.lookups.demand import failing_since_utc, lasting_departure, longest_pause_s
 from svcmesh.diagnostics.lookups.names import LookupNames
 from svcmesh.diagnostics.lookups.table import (
     EXISTING_ROWS_MAX,
@@ -124,7 +124,9 @@ class LookupRecorder:
 
     def _add(self, row: Row) -> None:
         key, change = row.key, Change.RESULT
-        if (old := self.table.get(key)) is not None:
+        old = self.table.get(key)
+        row.failing_since_utc = failing_since_utc(old, row)
+        if old is not None:
             row.count += old.count
             row.failed += old.failed
             row.first_utc, row.pause_s = old.first_utc, longest_pause_s(old, row)

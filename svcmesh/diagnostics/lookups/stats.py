@@ -199,8 +199,9 @@ class LookupStats:
         self._asked = dict(islice(known.items(), ASKED_NAMES_MAX))
         # A denial is not remembered, because only the clients' agents can tell that it has ended.
         denied = {(one.name, one.service) for one in (*reported, *own) if one.is_denied}
+        since_utc = {(one.name, one.service): one.failing_since_utc for one in (*own, *reported)}
         return [
-            AskedName(*key, round(until_at - now), departure, key in denied)
+            AskedName(*key, round(until_at - now), departure, key in denied, since_utc.get(key, 0))
             for key, (until_at, departure) in sorted(self._asked.items())
         ]
 

@@ -77,6 +77,8 @@ class Row(Struct, array_like=True, gc=False):
     """
     is_denied: bool = False
     """Whether the latest lookup failed because the token for DNS cannot read the name."""
+    failing_since_utc: Time = 0
+    """When the current series of failing lookups began. 0 if there is none, or if it is unknown."""
 
     @property
     def is_failing(self) -> bool:
@@ -125,6 +127,7 @@ class Snapshot(Struct, array_like=True):
         self.known_since_utc = convert(self.known_since_utc)
         for row in self.rows:
             row.first_utc, row.last_utc = convert(row.first_utc), convert(row.last_utc)
+            row.failing_since_utc = row.failing_since_utc and convert(row.failing_since_utc)
             if (old := row.departure) is not None:
                 # 0 means unknown on every clock.
                 times = old.at_utc, old.seen_utc, old.registered_utc
