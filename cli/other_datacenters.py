@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from svcmesh.lib.phrases import join_truncated
+from svcmesh.lib.phrases import join_truncated, replace_unprintable
 
 from .client import Client
 from .errors import ApiError
@@ -32,7 +32,8 @@ def remote_instance_notes(client: Client, service: str) -> list[str]:
     ]
     if not names:
         return []
+    shown = replace_unprintable(service, keep="")
     return [
-        f"Service {service} has instances in {join_truncated(names, DATACENTERS_SHOWN)}. To look "
+        f"Service {shown} has instances in {join_truncated(names, DATACENTERS_SHOWN)}. To look "
         "them up, put the datacenter after `.service` in the DNS name."
     ]

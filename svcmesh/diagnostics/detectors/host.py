@@ -150,7 +150,7 @@ def reported_disk_problems(disks: Mapping[str, str], own_name: str) -> Iterator[
                 "has little free space on the disk of its data_dir", _LOW_ADVICE, is_predicate=True
             )
         else:
-            reason = "is full" if code == DiskCode.FULL else "is read-only or failing"
+            reason = "is full" if code == DiskCode.FULL else "is read-only, hung or failing"
             yield agent.degraded(
                 f"cannot write its data_dir: the disk {reason}", _FAILING_ADVICE, is_predicate=True
             )
