@@ -12,6 +12,7 @@ import time
 from typing import Final, cast
 
 from dnsserver import query_log
+from dnsserver.accepting import Acceptor
 from dnsserver.addresses import client_host
 from dnsserver.config import ServerLimits
 from dnsserver.counters import DnsCounters
@@ -20,8 +21,6 @@ from dnsserver.query import QUERY_BYTES_MAX
 from dnsserver.responder import Pending, Responder
 
 BACKLOG: Final = 128
-ACCEPT_ITERATIONS: Final = 3
-"""Event loop iterations that asyncio needs to set up a connection after accepting it."""
 FIRST_QUERY_S: Final = 0.25
 """How long a stopping server waits for the first query on a new connection."""
 LENGTH_BYTES: Final = 2
@@ -44,8 +43,7 @@ class TcpListener:
         connections: "set[TcpConnection]",
     ) -> None:
         self.deferred, self.counters, self._connections = deferred, counters, connections
-        self._server: asyncio.Server | None = None
-        self._loop = asyncio.get_running_loop()
+        self._acceptor: Acceptor | None = None
         self.configure(responder, limits)
 
     def configure(self, responder: Responder, limits: ServerLimits) -> None:
@@ -54,21 +52,15 @@ class TcpListener:
 
     async def listen(self, sock: socket.socket) -> None:
         """Start accepting connections. The listener takes ownership of the bound socket."""
-        self._server = await self._loop.create_server(
-            lambda: TcpConnection(self), sock=sock, backlog=BACKLOG
+        self._acceptor = Acceptor(
+            lambda: TcpConnection(self), sock, backlog=BACKLOG, logger=query_log.logger
         )
 
     async def close(self) -> None:
         """Stop accepting connections, leaving existing ones open."""
-        if self._server is None:
-            return
-        for sock in self._server.sockets:
-            self._loop.remove_reader(sock)
-        # Closing the server would leak sockets that asyncio has accepted but not yet set up.
-        for _ in range(ACCEPT_ITERATIONS):
-            await asyncio.sleep(0)
-        self._server.close()
-        self._server = None
+        acceptor, self._acceptor = self._acceptor, None
+        if acceptor is not None:
+            await acceptor.close()
 
     def admit(self, connection: "TcpConnection", *, now: float) -> bool:
         """Register a new connection. Return False if at the limit and all others are busy.

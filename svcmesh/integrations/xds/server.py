@@ -1,10 +1,10 @@
 """The gRPC listeners for xDS clients."""
 
-import asyncio
 import logging
 import ssl
 from functools import partial
 
+from dnsserver.accepting import Acceptor
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import grpc_listeners
 from svcmesh.integrations.xds import access_log_service, delta, v2
@@ -15,7 +15,6 @@ from svcmesh.integrations.xds.endpoints import ServiceEndpoints
 from svcmesh.integrations.xds.messages import METHOD
 from svcmesh.integrations.xds.proxies import Proxies
 from svcmesh.integrations.xds.stream import DiscoveryStream
-from svcmesh.lib.loop.accepting import start_accepting, stop_accepting
 from svcmesh.net.http.dispatch import Meter
 from svcmesh.net.http.limits import BACKLOG, ConnectionLimiter
 from svcmesh.net.http.listeners import listening_tcp_socket
@@ -39,7 +38,7 @@ class XdsServer:
         self._endpoints, self._proxies = endpoints, proxies
         self._addresses = grpc_listeners(config)
         self._tls, self._handshake_timeout_s = tls, config.limits.https_handshake_timeout_s
-        self._listeners: list[asyncio.Server] = []
+        self._listeners: list[Acceptor] = []
         self._connections: set[Connection] = set()
         self._failures: dict[str, str] = {}
         calls = proxies.mesh.seen.own
@@ -75,10 +74,11 @@ class XdsServer:
                 logger.error("%s: cannot listen for xDS on %s: %s", name, address, why)
                 self._failures[name] = f"cannot listen for xDS on {address}: {why}"
                 continue
-            listener = await start_accepting(
+            listener = Acceptor(
                 self._accept,
                 listening,
                 backlog=BACKLOG,
+                logger=logger,
                 tls=self._tls if address.is_tls else None,
                 handshake_timeout_s=self._handshake_timeout_s,
             )
@@ -87,7 +87,8 @@ class XdsServer:
 
     async def close(self) -> None:
         """Stop listening and close all connections."""
-        await stop_accepting(self._listeners)
+        while self._listeners:
+            await self._listeners.pop().close()
         for connection in [*self._connections]:
             connection.close()
         await self._proxies.close()

@@ -163,7 +163,7 @@ class Connection(asyncio.Protocol):
         self._receiver = socket_transport(transport)
         # asyncio allocates 256 KiB for every read otherwise: that takes longer than a small answer.
         transport.max_size = BUFFER_BYTES  # type: ignore[attr-defined]  # private to asyncio
-        peer = transport.get_extra_info("peername")
+        peer = transport.get_extra_info("peername", "")
         # A Unix socket's peer has no address.
         client = str(peer[0]).partition("%")[0] if isinstance(peer, tuple) else ""
         client = client.removeprefix("::ffff:")  # an IPv4 client on a dual-stack socket
@@ -176,7 +176,10 @@ class Connection(asyncio.Protocol):
             hosts=self._shared.hosts if client.startswith(LOOPBACK) else None,
             has_tokens=self._shared.has_tokens,
         )
-        if self._shared.limiter.try_acquire(client):
+        if peer is None:
+            # The client has reset the connection. Its requests must not pass as a Unix socket's.
+            transport.abort()
+        elif self._shared.limiter.try_acquire(client):
             self._client = client
             self._shared.connections.add(self)
             if self._shared.is_draining:

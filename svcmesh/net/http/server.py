@@ -11,9 +11,10 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
+from dnsserver.accepting import Acceptor
 from svcmesh.errors import ConfigError
 from svcmesh.lib.kept_sockets import KEPT_SOCKETS
-from svcmesh.lib.loop.accepting import accept_queued, start_accepting, stop_accepting
+from svcmesh.lib.loop.accepting import accept_queued
 from svcmesh.lib.loop.ticks import next_tick_at
 from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.lib.system import has_peer_closed
@@ -100,7 +101,7 @@ class HttpServer:
         self._tls, self._handshake_timeout_s = tls, handshake_timeout_s
         self._handshake_began_at = -inf
         """When the last TLS connection was accepted. During its handshake, it is not tracked."""
-        self._listeners: list[asyncio.Server] = []
+        self._listeners: list[Acceptor] = []
         self._unix_paths: list[Path] = []
         self._check_timer: asyncio.TimerHandle | None = None
         self._unchecked: list[Connection] = []
@@ -123,15 +124,13 @@ class HttpServer:
                 listener = await self._listen(address, addresses)
                 self._listeners.append(listener)
                 if isinstance(address, TcpAddress):
-                    bound.append(listener.sockets[0].getsockname()[:2])
+                    bound.append(listener.listening.getsockname()[:2])
         except (OSError, ConfigError):
             await self.close()
             raise
         return bound
 
-    async def _listen(
-        self, address: ListenAddress, others: Sequence[ListenAddress]
-    ) -> asyncio.Server:
+    async def _listen(self, address: ListenAddress, others: Sequence[ListenAddress]) -> Acceptor:
         if isinstance(address, UnixAddress):
             sock = listening_unix_socket(address, self._unix_sockets)
             self._unix_paths.append(address.path)
@@ -140,10 +139,11 @@ class HttpServer:
         if isinstance(address, TcpAddress) and address.is_tls:
             assert self._tls is not None
             # A client that has gone away while it was queued cannot have finished its handshake.
-            return await start_accepting(
+            return Acceptor(
                 self._connect_tls,
                 sock,
                 backlog=BACKLOG,
+                logger=logger,
                 tls=self._tls,
                 handshake_timeout_s=self._handshake_timeout_s,
             )
@@ -152,7 +152,7 @@ class HttpServer:
         except BaseException:
             sock.close()
             raise
-        return await start_accepting(self._connect, sock, backlog=BACKLOG)
+        return Acceptor(self._connect, sock, backlog=BACKLOG, logger=logger)
 
     def _connect_tls(self) -> Connection:
         self._handshake_began_at = asyncio.get_running_loop().time()
@@ -203,7 +203,7 @@ class HttpServer:
 
     async def _stop_accepting(self) -> None:
         listeners, self._listeners = self._listeners, []
-        await stop_accepting(listeners)
+        await asyncio.gather(*(listener.close() for listener in listeners))
         if not KEPT_SOCKETS.are_held:
             for path in self._unix_paths:
                 path.unlink(missing_ok=True)

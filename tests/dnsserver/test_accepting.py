@@ -1,0 +1,50 @@
+"""A listening socket in a process that has no free file descriptor."""
+
+import asyncio
+import errno
+import logging
+import os
+import socket
+
+from dnsserver import accepting
+from dnsserver.accepting import Acceptor
+
+FAILURES = 3
+
+
+class Exhausted(socket.socket):
+    failures = 0
+
+    def accept(self):
+        if self.failures < FAILURES:
+            self.failures += 1
+            raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+        return super().accept()
+
+
+class Greeter(asyncio.Protocol):
+    def connection_made(self, transport):
+        transport.write(b"hello")
+        transport.close()
+
+
+def test_listener_pauses_warns_once_and_then_serves_the_waiting_connection(caplog, monkeypatch):
+    monkeypatch.setattr(accepting, "PAUSE_S", 0.02)
+    listening = Exhausted()
+    listening.bind(("127.0.0.1", 0))
+    host, port = listening.getsockname()
+
+    async def main():
+        loop = asyncio.get_running_loop()
+        acceptor = Acceptor(Greeter, listening, backlog=1, logger=logging.getLogger("test"))
+        began_at = loop.time()
+        reader, writer = await asyncio.open_connection(host, port)
+        assert await asyncio.wait_for(reader.read(), 60) == b"hello"
+        assert loop.time() - began_at >= FAILURES * accepting.PAUSE_S
+        writer.close()
+        await acceptor.close()
+
+    asyncio.run(main())
+    assert caplog.messages == [
+        f"cannot accept connections on port {port}: {os.strerror(errno.EMFILE)}"
+    ]
