@@ -8,6 +8,7 @@ from svcmesh.diagnostics.failed_nodes import describe_failures, is_zone_down
 from svcmesh.diagnostics.problems import Problem, Severity, Subject, subject_label
 from svcmesh.diagnostics.redaction import HIDDEN
 from svcmesh.diagnostics.references import addresses_in
+from svcmesh.lib.phrases import replace_unprintable
 from svcmesh.services.checks.output_summary import normalize_cause
 
 _NAMES_MAX: Final = 3
@@ -24,8 +25,10 @@ _STATES: Final = {
 
 def headline(problems: Sequence[Problem]) -> str:
     """Summarize the result of `arrange_problems` in one sentence; empty without problems."""
-    if not problems:
-        return ""
+    return replace_unprintable(_summarize(problems), keep="") if problems else ""
+
+
+def _summarize(problems: Sequence[Problem]) -> str:
     first = problems[0]
     if first.severity is Severity.MAINTENANCE and all(one.is_planned for one in problems):
         return _in_maintenance(problems)

@@ -152,6 +152,7 @@ def test_only_services_can_blame_a_service_with_passing_checks(subject, blamed) 
             [Problem(Severity.MAINTENANCE, Subject.ROUTING, "web", "failover is in effect")],
             "All is well",
         ),
+        ([Problem(Severity.OUTAGE, Subject.SERVICE, "two\nlines", "")], "two?lines is down"),
     ],
 )
 def test_headline_summarizes_problems(problems: list[Problem], expected: str) -> None:
