@@ -23,7 +23,7 @@ from svcmesh.services.definitions.check_parsing import (
     check_to_json,
     parse_service_check,
 )
-from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.definitions.checks import CheckDefinition, with_all_tags
 from svcmesh.services.definitions.mesh import (
     SIDECAR_DECODE_OPTIONS,
     exposes_checks,
@@ -179,7 +179,7 @@ def parse_service_definition(
     # Imported lazily, so that loading a configuration without services stays fast.
     from svcmesh.catalog.replica.bodies import replication_problem
 
-    if (problem := replication_problem(record)) is not None:
+    if (problem := replication_problem(with_all_tags(record, found.values()))) is not None:
         raise limit_exceeded("record", fields.error(f"a service {problem}"))
     return ServiceDefinition(record, tuple(found.values()), sidecar, token)
 

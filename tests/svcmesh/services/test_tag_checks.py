@@ -123,6 +123,8 @@ async def test_tags_of_checks_count_toward_the_size_of_the_service(host):
         await local.register_check(check(Name="third", Tag="c" * 63))
     with pytest.raises(ConfigError, match="a service"):
         await local.register_service(database("c" * 63, **large))
+    with pytest.raises(ConfigError, match="a service"):
+        defined("db", Checks=[{"TTL": "1m", "Tag": letter * 63} for letter in "ab"], **large)
     await host.stop()
 
 
