@@ -1,16 +1,24 @@
-"""Parses the DNS names that commands accept in place of a service or node name."""
+"""Parses the DNS names that commands accept in place of a service or node name.
 
+Commands print such names without the domain, and without `.service` where they can: `primary.db`,
+`db.service.dc2`, `main.query` or `db.connect`. `full_name` reverses that.
+"""
+
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from dnsserver import DnsConfig
 from dnsserver.labels import encode_name, split_labels
-from dnsserver.names import CONNECT, Name, NodeName, ServiceName, parse_name
+from dnsserver.names import CONNECT, Name, NodeName, QueryName, ServiceName, parse_name
 from dnsserver.records import A
 from dnsserver.zones import Zones
 from svcmesh.lib.domains import CONSUL_DOMAIN, DEFAULT_DOMAIN
+from svcmesh.lib.golang.urls import path_segment
 
 from .client import Client, HttpStatusError, Json
-from .errors import CommandError
+from .errors import ApiError, CommandError
+from .other_datacenters import TIMEOUT_S
 
 _DEFAULT_DOMAINS: Final = {"DNSDomain": DEFAULT_DOMAIN, "DNSAltDomain": CONSUL_DOMAIN}
 
@@ -20,10 +28,36 @@ def parse_dns_name(name: str, type_: int, settings: Json) -> Name | None:
 
     `settings` is the agent's `DebugConfig`.
     """
-    zones = Zones(DnsConfig(domain=settings["DNSDomain"], alt_domain=settings["DNSAltDomain"]))
-    labels = split_labels((encode_name(name) or b"\0").lower())
-    zone = zones.find(labels)
+    labels = _labels(name)
+    zone = _zones(settings).find(labels)
     return None if zone is None else parse_name(labels[: -len(zone.labels)], type_)
+
+
+def domain_settings(client: Client) -> Json:
+    """Return the agent's `DebugConfig`, or the default domains if the token lacks agent:read."""
+    try:
+        return client.get("/v1/agent/self")["DebugConfig"]
+    except HttpStatusError:
+        return _DEFAULT_DOMAINS
+
+
+def full_name(client: Client, name: str, domain: str, settings: Json) -> str:
+    """Complete a short name in `domain`. Leave other names, such as `example.com`, unchanged."""
+    if "." not in name:
+        return f"{name}.service.{domain}"
+    labels = _labels(name)
+    if name.endswith(".") or not labels or _zones(settings).find(labels) is not None:
+        return name
+    parsed = parse_name(labels, A)
+    if not isinstance(parsed, ServiceName | QueryName | NodeName):
+        return f"{name}.service.{domain}" if _is_service_name(client, name) else name
+    # `www.service.com` has the form of a name with a datacenter.
+    is_short = not parsed.datacenter or parsed.datacenter in _datacenters(client)
+    return f"{name}.{domain}" if is_short or _was_looked_up(client, name) else name
+
+
+def is_remote(client: Client, name: ServiceName | QueryName | NodeName) -> bool:
+    return bool(name.datacenter) and [name.datacenter] != _datacenters(client)[:1]
 
 
 def parse_local_name(client: Client, name: str) -> ServiceName | NodeName | None:
@@ -37,17 +71,63 @@ def parse_local_name(client: Client, name: str) -> ServiceName | NodeName | None
     """
     if name.count(".") < 2:
         return None
-    try:
-        settings = client.get("/v1/agent/self")["DebugConfig"]
-    except HttpStatusError:  # The token may lack agent:read.
-        settings = _DEFAULT_DOMAINS
-    parsed = parse_dns_name(name, A, settings)
+    parsed = parse_dns_name(name, A, domain_settings(client))
     is_mesh_name = isinstance(parsed, ServiceName) and parsed.service.startswith(CONNECT)
     if is_mesh_name or not isinstance(parsed, ServiceName | NodeName):
         return None
-    if parsed.datacenter and parsed.datacenter != client.get("/v1/catalog/datacenters")[0]:
+    require_local(client, name, parsed)
+    return parsed
+
+
+def require_local(client: Client, name: str, parsed: ServiceName | NodeName) -> None:
+    """Raise `CommandError` if `name`, which was parsed as `parsed`, is in another datacenter."""
+    if is_remote(client, parsed):
         raise CommandError(
             f"{name} is in the datacenter {parsed.datacenter}: run this command on an agent there, "
             f"or run `svcmesh resolve {name}`"
         )
-    return parsed
+
+
+def _labels(name: str) -> Sequence[bytes]:
+    return split_labels((encode_name(name) or b"\0").lower())
+
+
+def _zones(settings: Json) -> Zones:
+    return Zones(DnsConfig(domain=settings["DNSDomain"], alt_domain=settings["DNSAltDomain"]))
+
+
+def _datacenters(client: Client) -> list[str]:
+    """Return the datacenters that the agent can list now, its own first."""
+    try:
+        names = client.read("/v1/catalog/datacenters", timeout_s=TIMEOUT_S).value
+    except ApiError:  # The servers may be down.
+        names = [domain_settings(client).get("Datacenter", "")]
+    return [name.lower() for name in names]
+
+
+def _is_service_name(client: Client, name: str) -> bool:
+    """Return whether `TAG.SERVICE` has a current or former service, a routing policy or lookups."""
+    service = path_segment(name.rpartition(".")[2])
+    with suppress(HttpStatusError):
+        found = client.get(f"/v1/agent/why/service/{service}", [("by-name", ""), ("former", "")])
+        if found["Instances"] or found.get("Former"):
+            return True
+    return has_policy(client, name) or _was_looked_up(client, name)
+
+
+def has_policy(client: Client, name: str) -> bool:
+    """Return whether `[TAG.]SERVICE` has a routing policy that the token can read."""
+    try:
+        client.get(f"/v1/routing/{path_segment(name)}")
+    except HttpStatusError:
+        return False
+    return True
+
+
+def _was_looked_up(client: Client, name: str) -> bool:
+    """Return whether `svcmesh lookups` lists a name, as it does even a mistyped one."""
+    try:
+        found = client.read("/v1/lookups", [("failed", "")], timeout_s=TIMEOUT_S).value
+    except ApiError:
+        return False
+    return any(one["Name"] == name.lower() for one in found["Lookups"])

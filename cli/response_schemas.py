@@ -53,6 +53,7 @@ SHAPES: Final[dict[str, Shape]] = {
     "GET /v1/agent/store-return/offer": {"Edition": int},
     "GET /v1/agent/why/": {"Status": str},
     "GET /v1/agent/why/dns/": {"Instances": list, "Policy": str},
+    "GET /v1/agent/why/query/": {"Instances": list, "Service": str, "HasFailover": bool},
     "GET /v1/agent/why/service/": {"Instances": list},
     "GET /v1/catalog/datacenters": [str],
     "GET /v1/catalog/node/": (None, {"Services": (None, OBJECT)}),

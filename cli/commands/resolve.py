@@ -19,12 +19,13 @@ from svcmesh.lib.golang.urls import path_segment
 from svcmesh.routing.reasons import address_reason, check_reason, has_ip_address
 
 from ..client import CLIENT, Client, ForbiddenError, Json, NotFoundError, failing, get_agent_self
-from ..dns_names import parse_dns_name
+from ..dns_names import full_name, parse_dns_name
 from ..errors import ApiError, CommandError
 from ..flags import command
 from ..other_datacenters import remote_instance_notes
 from ..output import echo_lines
 from ..tables import FORMAT, show, table
+from ..verdicts import Verdicts, fetch_verdicts
 from .routing import describe_policy
 
 if TYPE_CHECKING:
@@ -37,7 +38,6 @@ ACL_ADVICE: Final = (
     "DNS queries use the agent's ACL token for DNS, not yours. It needs read access to services "
     "and nodes: `svcmesh acl set-agent-token dns SECRET`."
 )
-FILTERED_HEADER: Final = "X-Consul-Results-Filtered-By-ACLs"
 CACHED_ANSWER: Final = "While a datacenter is unreachable, DNS returns its last known instances."
 UNEXPLAINED_POLICY: Final = (
     "The name has a routing policy, which this agent cannot explain. The list of instances "
@@ -62,9 +62,11 @@ class Instance:
 def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORMAT) -> None:
     """Query the agent's DNS server and explain the answer.
 
-    NAME is a domain name, an IP address or a service name. TYPE defaults to A, or PTR for an
-    address. For a service, the output lists every instance and the reasons why any are excluded.
-    If the name has a routing policy, it also shows the step in effect and each target's share.
+    NAME is a domain name, an IP address, or a short name such as db, primary.db, db.service.dc2 or
+    main.query. A name that ends in a dot is never completed. TYPE defaults to A, or PTR for an
+    address. For a service or prepared query, the output lists every instance and the reasons why
+    any are excluded. If the name has a routing policy, it also shows the step in effect and each
+    target's share.
 
     The query uses TCP, which has the largest response size limit. It counts in `svcmesh lookups`,
     but the command's HTTP requests do not. The response is for the agent's ACL token for DNS, and
@@ -72,12 +74,18 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     """
     if not 1 <= len(args) <= 2:
         raise CommandError("Expected a name, optionally followed by a record type")
+    print_resolution(client, args, as_json=as_json)
+
+
+def print_resolution(client: Client, args: Sequence[str], *, as_json: bool) -> None:
+    """Look up the name and optional record type in `args`, and print the explained response."""
     agent = get_agent_self(client)
     settings = agent["DebugConfig"]
     domain = settings["DNSDomain"]
     if not as_json:  # Scripts may depend on the names in the JSON output.
         domain = display_domain(domain, settings["DNSAltDomain"])
-    name, type_ = _question(args, domain)
+    with failing("Error completing the name"):
+        name, type_ = _question(client, args, domain, settings)
     host, port = _dns_address(settings["DNSAddrs"], client.host)
     reply = _query_dns(host, port, name, type_)
     parsed_name = parse_dns_name(name, reply.q.qtype, settings)
@@ -85,20 +93,18 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     is_listed = True
     routing: Json = None
     notes: list[str] = []
-    if isinstance(parsed_name, ServiceName):
+    verdicts = None
+    if (subject := as_service(parsed_name)) is not None:
         address_type = reply.q.qtype if reply.q.qtype in (A, AAAA) else None
         with failing("Error retrieving service instances"):
-            is_plain = not parsed_name.datacenter and not parsed_name.service.startswith(CONNECT)
-            policy = _routing(client, parsed_name) if is_plain else None
-            explained, is_filtered = (
-                _explanation(client, parsed_name, address_type) if is_plain else (None, False)
-            )
-            if explained is not None:
-                instances = [_explained_instance(one) for one in explained["Instances"]]
-                routing = policy if explained["Policy"] else None
+            policy = _routing(client, subject)
+            verdicts = fetch_verdicts(client, subject, type_ if address_type else "")
+            if verdicts is not None:
+                instances = [_explained_instance(one) for one in verdicts.instances]
+                routing = policy if verdicts.policy else None
                 if routing and settings.get("ACLsEnabled"):
-                    notes += _token_notes(routing, explained, is_filtered=is_filtered)
-            else:
+                    notes += _token_notes(routing, verdicts)
+            elif isinstance(parsed_name, ServiceName):
                 try:
                     instances = _listed_instances(client, parsed_name, address_type, settings)
                 except ApiError as error:
@@ -112,12 +118,15 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
         instances.sort(key=lambda one: (not one.is_answered, one.node, one.service_id))
     status = RCODE_NAMES.get(reply.header.rcode, str(reply.header.rcode))
     is_unsure = status == "SERVFAIL" and not any(one.is_answered for one in instances)
-    if isinstance(parsed_name, ServiceName) and is_unsure:
+    if subject is not None and is_unsure:
         notes.append(
             "The agent cannot tell whether the service has healthy instances: run `svcmesh doctor`."
         )
     if routing is not None:
         notes += _routing_notes(routing, reply.q.qtype)
+    elif isinstance(subject, QueryName) and verdicts is not None:
+        notes += _query_notes(verdicts)
+        notes += _notes(parsed_name, instances, status, settings)
     elif is_listed:
         notes += _existence_notes(client, parsed_name, instances, status, settings)
         notes += _notes(parsed_name, instances, status, settings)
@@ -143,7 +152,7 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     show(found, lambda found: echo_lines(*_report_lines(found)), as_json=as_json)
 
 
-def _question(args: Sequence[str], domain: str) -> tuple[str, str]:
+def _question(client: Client, args: Sequence[str], domain: str, settings: Json) -> tuple[str, str]:
     """Return the fully qualified name and the record type to query for these arguments."""
     name, type_ = args[0], args[1].upper() if len(args) == 2 else ""
     if type_ and type_ not in TYPES:
@@ -152,8 +161,7 @@ def _question(args: Sequence[str], domain: str) -> tuple[str, str]:
         return f"{ip_address(name).reverse_pointer}.", type_ or "PTR"
     except ValueError:
         pass
-    if "." not in name:
-        name = f"{name}.service.{domain}"
+    name = full_name(client, name, domain, settings)
     if encode_name(name) is None:
         raise CommandError(f"Not a domain name: {name}")
     return f"{name.removesuffix('.')}.", type_ or "A"
@@ -211,23 +219,6 @@ def _type_name(number: int) -> str:
     return str(QTYPE.get(number))
 
 
-def _explanation(client: Client, name: ServiceName, address_type: int | None) -> tuple[Json, bool]:
-    """Return the agent's verdict on each instance, and whether ACLs hide some from the caller.
-
-    The verdicts are None if the agent gives none.
-    """
-    query = [("tag", name.tag)] if name.tag else []
-    query += [("type", _type_name(address_type))] if address_type else []
-    try:
-        path = f"/v1/agent/why/dns/{path_segment(name.service)}"
-        verdicts, response = client.exchange("GET", path, query)
-    except (NotFoundError, ForbiddenError):
-        # Consul and agents in coexistence mode have no verdicts. Agents of earlier releases take
-        # the path for a node name.
-        return None, False
-    return verdicts, bool(response.header(FILTERED_HEADER))
-
-
 def _explained_instance(one: Json) -> Instance:
     return Instance(
         ".".join(filter(None, (one["Node"], one["Datacenter"]))),
@@ -239,8 +230,10 @@ def _explained_instance(one: Json) -> Instance:
     )
 
 
-def _routing(client: Client, name: ServiceName) -> Json:
+def _routing(client: Client, name: ServiceName | QueryName) -> Json:
     """Return the name's routing policy with its status, or None if it has no readable one."""
+    if isinstance(name, QueryName) or name.datacenter or name.service.startswith(CONNECT):
+        return None
     policy = path_segment(".".join(filter(None, (name.tag, name.service))))
     try:
         return client.get(f"/v1/routing/{policy}", [("status", ""), ("instances", "")])
@@ -253,8 +246,8 @@ def _listed_instances(
 ) -> list[Instance]:
     """Explain a name that the agent has no verdicts for, from the list of its instances.
 
-    These are the names with a datacenter and those of the service mesh, to which neither routing
-    policies nor suspicions apply.
+    These are the names in other datacenters and those of the service mesh, to which no routing
+    policy applies.
     """
     query = [("dc", name.datacenter)] if name.datacenter else []
     kind = "connect" if name.service.startswith(CONNECT) else "service"
@@ -392,13 +385,22 @@ def _notes(
         yield f"UDP responses without EDNS0 are limited to {limit} records (udp_answer_limit)."
 
 
-def _token_notes(policy: Json, explained: Json, *, is_filtered: bool) -> Iterator[str]:
+def _query_notes(verdicts: Verdicts) -> Iterator[str]:
+    if verdicts.is_filtered:
+        yield f"Your ACL token cannot read all instances of service {verdicts.service}."
+    elif not verdicts.instances:
+        yield f"No instance of service {verdicts.service} is registered."
+    if verdicts.fails_over:
+        yield "If no local instance matches, the query fails over to other datacenters."
+
+
+def _token_notes(policy: Json, verdicts: Verdicts) -> Iterator[str]:
     """Yield a note if the policy's status for the caller's token may not hold for DNS."""
-    is_hidden_from_dns = any(one["HiddenByACLs"] for one in explained["Instances"])
-    if is_filtered or is_hidden_from_dns or explained["Step"] != policy["Step"]:
+    is_hidden_from_dns = any(one["HiddenByACLs"] for one in verdicts.instances)
+    if verdicts.is_filtered or is_hidden_from_dns or verdicts.step != policy["Step"]:
         yield (
             "The step and the stages above count the instances that your ACL token can read. "
-            f"DNS uses the agent's token for DNS, and its step is {explained['Step']}."
+            f"DNS uses the agent's token for DNS, and its step is {verdicts.step}."
         )
     if is_hidden_from_dns:
         yield ACL_ADVICE

@@ -2,15 +2,19 @@
 
 import textwrap
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final
 
-from dnsserver.names import NodeName, ServiceName
+from dnsserver.names import CONNECT, NodeName, QueryName, ServiceName
+from dnsserver.records import A
+from svcmesh.catalog.tag_checks import TagResult, parse_tag_result
+from svcmesh.lib.domains import display_domain
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.phrases import join_truncated
 
-from ..client import CLIENT, Client, ForbiddenError, Json, NotFoundError, failing
-from ..dns_names import parse_local_name
+from ..client import CLIENT, Client, ForbiddenError, HttpStatusError, Json, NotFoundError, failing
+from ..dns_names import domain_settings, full_name, has_policy, parse_dns_name, require_local
 from ..errors import CommandError
 from ..flags import command, flag, reject_empty
 from ..other_datacenters import remote_instance_notes
@@ -18,8 +22,11 @@ from ..output import echo, echo_lines
 from ..tables import FORMAT, print_json, show
 from ..terminal import Line, print_lines
 from ..times import age, age_s, parse_timestamp, since
+from ..verdicts import fetch_verdicts
 from .preceding import authors_of, last_intention_change
 from .problems import problem_lines
+from .resolve import print_resolution
+from .why_names import explain_name
 
 OUTPUT_LINES_MAX: Final = 4
 NODES_SHOWN: Final = 10
@@ -50,7 +57,12 @@ def why(
     For a service, it shows each relevant check, when its status changed, which agent observed it,
     and whether DNS returns the instance for SERVICE.service.consul to this host. That takes routing
     policies, suspected nodes and the agent's ACL token for DNS into account. For a service that was
-    deregistered, it shows when and why. NAME can also be a DNS name, such as web.service.consul.
+    deregistered, it shows when and why.
+
+    NAME can also be a DNS name, in full or as other commands print it: web.service.consul,
+    primary.db, _db._primary or main.query. The output then says which instances DNS returns for
+    that name. If the agent's catalog cannot tell, as for db.service.dc2, the command sends a DNS
+    query and prints what `svcmesh resolve` does.
     """
     if len(args) != 1:
         raise CommandError("Expected one argument: the name of a node, or of a service")
@@ -62,20 +74,18 @@ def why(
     if from_:
         return _explain_connection(client, from_, args[0], as_json=as_json)
     with failing("Error retrieving the explanation"):
-        name, is_node, is_service = _subject(client, args[0], is_node=node, is_service=service)
-        try:
-            found = _fetch_explanation(client, name, is_node=is_node, is_service=is_service)
-        except (NotFoundError, CommandError):
-            if not is_node:
-                for note in remote_instance_notes(client, name):
-                    echo(note, err=True)
-            raise
+        found = _explain(client, args[0], is_node=node, is_service=service)
+    if found is None:
+        print_resolution(client, args, as_json=as_json)
+        return None
+    lines = [found["Summary"], ""] if "Summary" in found else []
     if "Instances" not in found:
-        lines = node_report(found)
+        lines += node_report(found)
     elif found["Instances"]:
-        lines = list(service_report(found))
-    else:
-        lines = [*_former_report(args[0], found), *remote_instance_notes(client, name)]
+        lines += service_report(found)
+    elif "Former" in found:
+        name = found.get("Service", args[0])
+        lines += [*_former_report(name, found), *remote_instance_notes(client, name)]
     show(found, lambda _: echo_lines(*lines), as_json=as_json)
     if not as_json and (problems := found.get("Problems")):
         print_lines([Line(), *problem_lines(problems, authors_of(client, problems))])
@@ -111,21 +121,78 @@ def _explain_connection(client: Client, source: str, destination: str, *, as_jso
     return status
 
 
-def _subject(
-    client: Client, name: str, *, is_node: bool, is_service: bool
-) -> tuple[str, bool, bool]:
-    """Return the name to explain, whether it must be a node, and whether it must be a service.
+def _explain(client: Client, name: str, *, is_node: bool, is_service: bool) -> Json:
+    """Return the explanation of `name`, or None if only a DNS query can tell its answer.
 
-    A DNS name is translated, unless a service or node has exactly that name.
+    `name` is read as a DNS name unless a service, instance or node has exactly that name.
     """
-    is_literal = "." not in name or _is_known(client, name)
-    match None if is_literal else parse_local_name(client, name):
-        case ServiceName(service) if not is_node:
-            return service, False, True
-        case NodeName(node) if not is_service:
-            return node, True, False
-        case _:
-            return name, is_node, is_service
+    if _is_dns_name(client, name, is_node=is_node):
+        settings = domain_settings(client)
+        domain = display_domain(settings["DNSDomain"], settings["DNSAltDomain"])
+        dns_name = full_name(client, name, domain, settings)
+        match parsed := parse_dns_name(dns_name, A, settings):
+            case ServiceName() | QueryName() if not is_node:
+                return _explain_dns_name(client, dns_name, parsed)
+            case NodeName(node) if not is_service:
+                require_local(client, name, parsed)
+                name, is_node = node, True
+            case _:
+                pass
+    return _explain_literal(client, name, is_node=is_node, is_service=is_service)
+
+
+def _is_dns_name(client: Client, name: str, *, is_node: bool) -> bool:
+    if "." in name:
+        return not _is_known(client, name)
+    if is_node or not has_policy(client, name):
+        return False
+    # A policy can answer with the instances of other services, which a service's report lacks.
+    try:
+        found = _fetch_explanation(client, name, is_node=False, is_service=False)
+    except (CommandError, ForbiddenError):
+        return True
+    return "Instances" in found and not any(one["Answered"] for one in found["Instances"])
+
+
+def _explain_dns_name(client: Client, name: str, parsed: ServiceName | QueryName) -> Json:
+    verdicts = fetch_verdicts(client, parsed)
+    if verdicts is None:
+        match parsed:
+            case ServiceName(service, None, None) if not service.startswith(CONNECT):
+                return _explain_literal(client, service, is_node=False, is_service=True)
+            case _:
+                return None
+    if verdicts.fails_over:
+        return None
+    found = explain_name(client, name, verdicts)
+    if not (found["Instances"] or "Former" in found or verdicts.policy):
+        unknown = f'No current or former service named "{verdicts.service}" is known'
+        raise CommandError("\n".join([unknown, *remote_instance_notes(client, verdicts.service)]))
+    return found
+
+
+def _explain_literal(client: Client, name: str, *, is_node: bool, is_service: bool) -> Json:
+    try:
+        return _fetch_explanation(client, name, is_node=is_node, is_service=is_service)
+    except (NotFoundError, CommandError):
+        if not is_service:
+            _reject_wan_member(client, name)
+        if not is_node:
+            for note in remote_instance_notes(client, name):
+                echo(note, err=True)
+        raise
+
+
+def _reject_wan_member(client: Client, name: str) -> None:
+    """Raise `CommandError` with advice if `svcmesh members -wan` lists `name`."""
+    node, _, datacenter = name.rpartition(".")
+    with suppress(HttpStatusError):
+        members = client.get("/v1/agent/members", [("wan", "1")]) if node else None
+        if any(member["Name"] == name for member in members or ()):
+            raise CommandError(
+                f"{name} is a member of the WAN pool: run `svcmesh why {node}` on an agent in "
+                f"{datacenter}"
+            )
 
 
 def _is_known(client: Client, name: str) -> bool:
@@ -209,11 +276,11 @@ def service_report(found: dict[str, Json]) -> Iterator[str]:
         for check in instance["Checks"]:
             if not check["Excludes"]:
                 yield f"  {_describe_check(check, found)}"
-                if check["Status"] != "passing":
+                if check["Status"] != "passing" or _tag_result(check):
                     yield from _output(check)
                 if is_flapping(check):
                     yield from _history(check)
-        if not instance["Checks"]:
+        if all(map(_tag_result, instance["Checks"])) and not instance.get("Datacenter"):
             yield "  it has no health checks"
         yield from _policy_lines(instance)
         if queries := instance.get("Queries"):
@@ -243,16 +310,24 @@ def _policy_lines(instance: dict[str, Json]) -> Iterator[str]:
 
 def _headline(instance: dict[str, Json]) -> str:
     where = join_host_port(instance["Address"], instance["Port"])
-    is_named = instance["ServiceID"] != instance["Service"]
+    is_named = instance["ServiceID"] not in ("", instance["Service"])
     description = (
         f"{instance['ServiceID']} ({instance['Service']})" if is_named else instance["Service"]
     )
     node = f"{instance['Node']}, which has no agent," if instance["External"] else instance["Node"]
+    if datacenter := instance.get("Datacenter"):
+        node += f".{datacenter}"
     verdict = "included in DNS" if instance["Answered"] else "excluded from DNS"
     return f"{description} on {node} at {where}: {verdict}"
 
 
+def _tag_result(check: dict[str, Json]) -> TagResult | None:
+    return parse_tag_result(check["Status"], check["Output"] or "")
+
+
 def _describe_check(check: dict[str, Json], found: dict[str, Json]) -> str:
+    if result := _tag_result(check):
+        return f"its tag check {check['CheckID']} is {result.state}, seen by {check['SeenBy']}"
     status = check["Status"]
     match check["Kind"]:
         case "member":

@@ -18,10 +18,10 @@ from svcmesh.api.common.authorization import is_token_unresolved, result_filter_
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.explanations import dns_explainer, uses_consul_catalog
 from svcmesh.api.common.hash_blocking import with_hash_blocking
-from svcmesh.api.common.permissions import AGENT_READ, NODE_READ, ONE_SERVICE
+from svcmesh.api.common.permissions import AGENT_READ, CATALOG, NODE_READ, ONE_SERVICE
 from svcmesh.api.components import Call
 from svcmesh.api.problems import PROBLEMS_SHOWN, list_problems, problems_json
-from svcmesh.api.why_dns import why_dns
+from svcmesh.api.why_dns import why_dns, why_query
 from svcmesh.api.why_former import former_instances, former_json
 from svcmesh.catalog.view.change_log import Change
 from svcmesh.catalog.view.queries import QueryRow
@@ -52,14 +52,18 @@ POLICIES_SHOWN: Final = 20
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    member, service, dns = (
-        with_hash_blocking(endpoints.reads, one) for one in (why_member, why_service, why_dns)
+    member, service, dns, query = (
+        with_hash_blocking(endpoints.reads, one)
+        for one in (why_member, why_service, why_dns, why_query)
     )
     doctor_permission = replace(AGENT_READ, runs_without_servers=True)
     endpoints.add("GET", "/v1/agent/why/", member, NODE_READ, DcForwarding.LOCAL)
     endpoints.add("GET", "/v1/agent/why/service/", service, ONE_SERVICE, DcForwarding.LOCAL)
     endpoints.add(
         "GET", "/v1/agent/why/dns/", dns, ONE_SERVICE, DcForwarding.LOCAL, argument="service name"
+    )
+    endpoints.add(
+        "GET", "/v1/agent/why/query/", query, CATALOG, DcForwarding.LOCAL, argument="query name"
     )
     endpoints.add("GET", "/v1/agent/doctor", doctor, doctor_permission, DcForwarding.LOCAL)
 

@@ -1,12 +1,13 @@
-"""`/v1/agent/why/dns/SERVICE`: the instances that DNS returns for a name. Not in Consul."""
+"""`/v1/agent/why/dns/` and `why/query/`: the instances that DNS returns. Not in Consul."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
+from dnsserver.names import CONNECT
 from dnsserver.records import AAAA, A
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.authorization import result_filter_of
-from svcmesh.api.common.explanations import dns_explainer, uses_consul_catalog
+from svcmesh.api.common.explanations import dns_explainer, query_explainer, uses_consul_catalog
 from svcmesh.api.common.parameters import flag
 from svcmesh.api.common.readiness import require_no_doubt, wait_for_catalog_sync
 from svcmesh.api.components import Call
@@ -14,6 +15,10 @@ from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
+from svcmesh.queries.definition import QueryError
+from svcmesh.queries.execution import QueryNotFoundError
+from svcmesh.queries.failover import has_failover
+from svcmesh.queries.selection import Selection
 from svcmesh.routing.explanation import SUSPECTED, Explanation, Verdict
 
 _TYPES: Final = {"": None, "SRV": None, "A": A, "AAAA": AAAA}
@@ -23,20 +28,15 @@ async def why_dns(call: Call) -> Response:
     """Say for each instance whether DNS returns it for `[TAG.]SERVICE.service.DOMAIN`, or why not.
 
     `?tag=` gives the tag, and `?type=` the record type. `?suspected` lists only the instances that
-    are omitted because their node is suspected.
+    are omitted because their node is suspected. `?direct` ignores the routing policy, as a name
+    with a datacenter does.
     """
-    type_name = (call.param("type") or "").upper()
-    if type_name not in _TYPES:
-        raise ApiError(400, f"Invalid type: expected A, AAAA or SRV, got {type_name!r:.30}")
-    if uses_consul_catalog(call):
-        raise ApiError(404, "In coexistence mode, DNS returns the instances in Consul's catalog")
-    await wait_for_catalog_sync(call)
+    type_ = await _prepare(call)
     if flag(call, "suspected"):
-        return await _omitted_suspects(call, _TYPES[type_name])
+        return await _omitted_suspects(call, type_)
     acl_filter = result_filter_of(call)
-    found = await dns_explainer(call).explain(
-        call.rest, call.param("tag") or None, _TYPES[type_name]
-    )
+    explainer = dns_explainer(call, follows_policies=not flag(call, "direct"))
+    found = await explainer.explain(call.rest, call.param("tag") or None, type_)
     routed = found.routed
     if routed is not None and not acl_filter.policy(routed.policy):
         # Even the list of instances would reveal the policy's targets.
@@ -45,7 +45,42 @@ async def why_dns(call: Call) -> Response:
         "Policy": "" if routed is None else routed.policy.id,
         "Step": "" if routed is None else routed.decision.step,
     }
-    entries = await collect(_entries(found, acl_filter))
+    return await _respond(call, found, head)
+
+
+async def why_query(call: Call) -> Response:
+    """Say for each local instance whether DNS returns it for `NAME.query.DOMAIN`, or why not."""
+    type_ = await _prepare(call)
+    may_read = result_filter_of(call).queries
+    try:
+        query, stored = call.components.queries.engine.resolve(call.rest)
+        if may_read is not None and not may_read(stored):
+            raise QueryNotFoundError
+    except (QueryNotFoundError, QueryError):
+        # The reason why a template cannot be rendered could reveal its definition.
+        require_no_doubt(call, is_diagnostic=True)
+        raise QueryNotFoundError from None
+    selection, explainer = Selection.of(query), await query_explainer(call, query)
+    found = await explainer.explain_query(
+        selection.service, selection.mismatch, selection.excluding_checks, type_
+    )
+    head = {"Service": query.service.removeprefix(CONNECT), "HasFailover": has_failover(query)}
+    return await _respond(call, found, head)
+
+
+async def _prepare(call: Call) -> int | None:
+    """Wait until the catalog can explain DNS, and return the record type in `?type=`."""
+    type_name = (call.param("type") or "").upper()
+    if type_name not in _TYPES:
+        raise ApiError(400, f"Invalid type: expected A, AAAA or SRV, got {type_name!r:.30}")
+    if uses_consul_catalog(call):
+        raise ApiError(404, "In coexistence mode, DNS returns the instances in Consul's catalog")
+    await wait_for_catalog_sync(call)
+    return _TYPES[type_name]
+
+
+async def _respond(call: Call, found: Explanation, head: Mapping[str, object]) -> Response:
+    entries = await collect(_entries(found, result_filter_of(call)))
     if not entries:
         require_no_doubt(call, is_diagnostic=True)
     return await json_response(call, Rows(entries, dict, head=head, name="Instances"))

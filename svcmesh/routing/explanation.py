@@ -17,9 +17,9 @@ from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import RoutingRecord
 from svcmesh.catalog.view.health import is_served
-from svcmesh.catalog.view.rows import ServiceRow
+from svcmesh.catalog.view.rows import CheckRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.lib.loop.time_slicing import run_sliced
+from svcmesh.lib.loop.time_slicing import TimeSlicer, run_sliced
 from svcmesh.routing.answers import node_answer, weighted_answer
 from svcmesh.routing.evaluation import Choice, local_services
 from svcmesh.routing.reasons import address_reason, check_reason, has_ip_address, name_reason
@@ -38,6 +38,8 @@ class DnsRules(Struct, frozen=True):
     suspects: Container[str] = ()
     """The names of the suspected nodes whose instances DNS omits."""
     follows_policies: bool = True
+    credential: str = "the agent's ACL token for DNS"
+    """Names the token of `authorizer` in reasons. A prepared query can have its own token."""
 
 
 class Verdict(Struct, frozen=True):
@@ -70,7 +72,7 @@ class Explanation(Struct, frozen=True):
 
 
 class DnsExplainer:
-    """Explains the names `[TAG.]SERVICE.service.DOMAIN` for the client at one IP address."""
+    """Explains the names of services and prepared queries for the client at one IP address."""
 
     def __init__(self, view: CatalogView, router: Router, rules: DnsRules, client: str) -> None:
         self._view, self._router, self._rules = view, router, rules
@@ -105,6 +107,27 @@ class DnsExplainer:
             services = [selector.service, *local_services(policy, self._router.datacenter)]
         for name in dict.fromkeys(services):
             await run_sliced(self._add_excluded(found, self._view.service(name), selector))
+        return found
+
+    async def explain_query(
+        self,
+        service: str,
+        mismatch: Callable[[ServiceRow], str],
+        excluding_checks: Callable[[ServiceRow], Sequence[CheckRow]],
+        type_: int | None,
+    ) -> Explanation:
+        """Return the verdicts on the local instances for a prepared query with these criteria."""
+        found, selected, slicer = Explanation(None, {}, []), [], TimeSlicer()
+        for row in self._view.service(service):
+            if slicer.should_pause:
+                await slicer.pause()
+            checks = tuple(map(_check_reason, excluding_checks(row)))
+            verdict = Verdict(False, checks=checks, acls=self._acl_reason(row), other=mismatch(row))
+            if verdict.reasons:
+                found.local[row] = verdict
+            else:
+                selected.append(row)
+        await run_sliced(self._add_local(found, selected, "", type_))
         return found
 
     def _add_choice(
@@ -142,7 +165,7 @@ class DnsExplainer:
             if row in found.local or not row.is_shown:
                 continue
             checks = tuple(
-                check_reason(check.record.id, check.record.status, check.record.output)
+                _check_reason(check)
                 for check in (*row.node.node_checks, *row.checks)
                 if not is_served(check.record.status, only_passing=only_passing)
             )
@@ -157,11 +180,15 @@ class DnsExplainer:
 
     def _acl_reason(self, row: ServiceRow) -> str:
         if self._rules.authorizer is None:
-            return "the agent's ACL token for DNS cannot be resolved"
+            return f"{self._rules.credential} cannot be resolved"
         if self._filter.instances is None or self._filter.instances(row):
             return ""
         need = self._filter.missing_for(row)
-        return f'the agent\'s ACL token for DNS lacks {need.resource.value}:read on "{need.name}"'
+        return f'{self._rules.credential} lacks {need.resource.value}:read on "{need.name}"'
+
+
+def _check_reason(check: CheckRow) -> str:
+    return check_reason(check.record.id, check.record.status, check.record.output)
 
 
 def _omissions(

@@ -16,7 +16,6 @@ def _agent(api):
     ("command", "path"),
     [
         ("why web.service.corp", "agent/why/service/web?former="),
-        ("why v2.web.service.dc1.corp.", "agent/why/service/web?former="),
         ("why n7.example.node.corp", "agent/why/n7.example"),
         ("why -node web.service.corp", "agent/why/web.service.corp"),
         ("why web.service.consul", "agent/why/web.service.consul"),
@@ -27,7 +26,9 @@ def _agent(api):
 )
 def test_dns_name_in_the_agents_domain_is_translated(run, api, command, path):
     run(*command.split())
-    lookups = [one for one in api.paths() if not one.startswith("/v1/catalog/")]
+    lookups = [
+        one for one in api.paths() if not one.startswith(("/v1/catalog/", "/v1/agent/members"))
+    ]
     assert lookups[-1] == f"/v1/{path}"
 
 
@@ -42,6 +43,30 @@ def test_default_domains_apply_without_permission_to_read_the_agent(run, api):
     assert run("why", "n7.node.consul").out.startswith("n7 has failed")
 
 
-def test_name_in_another_datacenter_is_not_explained_with_local_instances(run):
-    result = run("why", "web.service.dc2.corp")
+def test_node_in_another_datacenter_is_not_explained_with_a_local_one(run):
+    result = run("why", "n7.node.dc2.corp")
     assert (result.status, "is in the datacenter dc2" in result.err) == (1, True)
+
+
+def test_member_of_the_wan_pool_is_not_called_unknown(run, api):
+    api.answer(
+        "/v1/agent/members", [{"Name": "b1.dc2", "Addr": "", "Port": 1, "Status": 1, "Tags": {}}]
+    )
+    assert "run `svcmesh why b1` on an agent in dc2" in run("why", "b1.dc2").err
+
+
+def test_why_lists_the_instance_that_a_policy_selects_in_another_datacenter(run, api):
+    verdict = {
+        "Node": "far", "Service": "db", "ServiceID": "", "Datacenter": "dc2", "Address": "10.2.0.1",
+        "Port": 80, "Answered": True, "Target": "db.service.dc2", "Reasons": [],
+        "ExcludedByPolicy": "", "HiddenByACLs": "",
+    }  # fmt: skip
+    api.answer(
+        "/v1/agent/why/dns/old", {"Policy": "old", "Step": "targets", "Instances": [verdict]}
+    )
+    assert run("why", "old.service").out.splitlines() == [
+        "old.service.corp resolves to 1 instance, by routing policy old",
+        "",
+        "db on far.dc2 at 10.2.0.1:80: included in DNS",
+        "  routing policy old selects it for the target db.service.dc2",
+    ]

@@ -1,26 +1,50 @@
 """Creates the explainer of DNS responses for a request."""
 
+from msgspec.structs import replace
+
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.denials import PermissiveAuthorizer
+from svcmesh.acl.resolver import AclUnavailableError, UnknownTokenError
 from svcmesh.api.components import Call
+from svcmesh.catalog.records import QueryRecord
+from svcmesh.queries.prepared import resolve_query_token
 from svcmesh.routing.explanation import DnsExplainer, DnsRules
 
 
-def dns_explainer(call: Call) -> DnsExplainer:
+def dns_explainer(call: Call, *, follows_policies: bool = True) -> DnsExplainer:
     """Return an explainer of this agent's DNS responses to the host that sent the request.
 
     It uses the agent's ACL token for DNS, whose permissions may differ from the caller's. The
     handler must hide the instances that the caller cannot read.
     """
+    return _explainer(call, _dns_rules(call, follows_policies=follows_policies))
+
+
+async def query_explainer(call: Call, query: QueryRecord) -> DnsExplainer:
+    """Return an explainer that uses the prepared query's own token if it has one, as DNS does."""
+    rules, resolver = _dns_rules(call, follows_policies=False), call.components.acl_resolver
+    if query.token and resolver is not None:
+        try:
+            authorizer = _without_denials((await resolve_query_token(query, resolver)).authorizer)
+        except (UnknownTokenError, AclUnavailableError):
+            authorizer = None
+        rules = replace(rules, authorizer=authorizer, credential="the prepared query's ACL token")
+    return _explainer(call, rules)
+
+
+def _explainer(call: Call, rules: DnsRules) -> DnsExplainer:
+    return DnsExplainer(call.components.view, call.components.router, rules, call.request.remote)
+
+
+def _dns_rules(call: Call, *, follows_policies: bool) -> DnsRules:
     components = call.components
     is_own_catalog = not uses_consul_catalog(call)
     omits_suspects = is_own_catalog and components.config.dns.omit_suspected_nodes
-    rules = DnsRules(
+    return DnsRules(
         _dns_authorizer(call),
         components.view.suspects.names if omits_suspects else (),
-        follows_policies=is_own_catalog,
+        follows_policies=follows_policies and is_own_catalog,
     )
-    return DnsExplainer(components.view, components.router, rules, call.request.remote)
 
 
 def uses_consul_catalog(call: Call) -> bool:
@@ -31,6 +55,9 @@ def uses_consul_catalog(call: Call) -> bool:
 
 def _dns_authorizer(call: Call) -> Authorizer | None:
     resolver = call.components.acl_resolver
-    authorizer = EVERYTHING if resolver is None else resolver.dns.authorizer
+    return EVERYTHING if resolver is None else _without_denials(resolver.dns.authorizer)
+
+
+def _without_denials(authorizer: Authorizer | None) -> Authorizer | None:
     # A permissive authorizer allows every read, and each check could record a denial.
     return EVERYTHING if isinstance(authorizer, PermissiveAuthorizer) else authorizer

@@ -6,7 +6,7 @@ from cli.commands.why import service_report
 from dnsserver import NodeAnswer, ServiceAnswer
 from dnsserver.pool import ServicePool
 from svcmesh.acl.authorizer import EVERYTHING
-from svcmesh.catalog.records import CheckRecord, NodeRecord, ServiceRecord
+from svcmesh.catalog.records import CheckRecord, NodeRecord, QueryRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import Client, serving
@@ -204,3 +204,37 @@ async def test_null_weight_is_rejected(client: Client) -> None:
     answer = await client.put("/v1/routing/web", {"Targets": [{"Name": "web", "Weight": None}]})
     assert answer.status == 400
     assert "Targets[0].Weight: expected 0 to 10000, got null" in answer.text
+
+
+@pytest.mark.parametrize(
+    ("accessor", "expected"),
+    [
+        ("of-web", []),
+        ("of-query", ['the prepared query\'s ACL token lacks service:read on "web"']),
+        ("deleted", ["the prepared query's ACL token cannot be resolved"]),
+    ],
+)
+async def test_query_is_judged_by_its_own_token_and_filtered_by_the_callers(
+    accessor: str, expected: list[str]
+) -> None:
+    web, query = "service:r:web node:r:*", "query:r:main node:r:*"
+    tokens = Tokens({"web": web, "query": query, "both": f"{web} {query}"})
+    agent = agent_with_acls(tokens, 'default_policy = "deny"')
+    add(agent, "a")
+    record = QueryRecord(id="1", name="main", claim=1, service="web", token=f"accessor:{accessor}")
+    agent.change(ExternalNode(""), record)
+    async with serving(agent) as api:
+        found = {
+            one: await call_as(api, one, "GET", "/v1/agent/why/query/main")
+            for one in tokens.by_secret
+        }
+    assert [one["Reasons"] for one in found["both"].json["Instances"]] == [expected]
+    assert found["query"].json["Instances"] == []
+    assert found["web"].status == 404
+
+
+async def test_direct_name_bypasses_the_policy(client: Client, agent: FakeAgent) -> None:
+    add(agent, "a")
+    set_policy(agent.view, "web", "other=1")
+    assert await reasons(client) == {"a": ["it belongs to no target"]}
+    assert await reasons(client, "web?direct") == {"a": []}
