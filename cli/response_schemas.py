@@ -87,6 +87,7 @@ SHAPES: Final[dict[str, Shape]] = {
     "GET /v1/routing/": {"Name": str, "Targets": list},
     "GET /v1/session/": [{"ID": str}],
     "GET /v1/status/leader": str,
+    "GET /v1/acl/replication": {"SourceDatacenter": str},
     "POST /v1/acl/login": {"SecretID": str},
     "POST /v1/acl/logout": bool,
     "POST /v1/acl/templated-policy/": {"Rules": str},
