@@ -8,6 +8,7 @@ import enum
 import errno
 import fcntl
 import importlib
+import itertools
 import os
 import pkgutil
 import random
@@ -242,6 +243,19 @@ def _patch_agent(modules):
                 setattr(module, name, _Datetime)
             elif _is_hashed_by_address(value) and value.__module__ == module.__name__:
                 value.__hash__ = event_loop.hash_by_number
+    # A stopping agent ends its blocking queries in the order of a set of these.
+    _hash_by_creation(sys.modules["svcmesh.net.http.connection"].Connection)
+
+
+def _hash_by_creation(owner):
+    """Replace the hash by memory address in a class whose slots have no room for a number."""
+    numbers, counter, initialize = {}, itertools.count(), owner.__init__
+
+    def initialize_numbered(self, *args, **options):
+        numbers[id(self)] = next(counter)
+        initialize(self, *args, **options)
+
+    owner.__init__, owner.__hash__ = initialize_numbered, lambda self: numbers[id(self)]
 
 
 def _is_hashed_by_address(value):
