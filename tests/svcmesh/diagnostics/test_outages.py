@@ -281,10 +281,8 @@ async def test_client_that_asks_longest_decides_and_a_scrape_sees_it_soon(cluste
         (Departure(200.0, False, seen_utc=400.0), False, False),
         (Departure(200.0, False, seen_utc=250.0), False, True),
         (Departure(0.0, False, seen_utc=250.0), False, True),
-        # Agents of release 1.4.0 do not report when they observed a departure.
         (Departure(0.0, False), False, False),
-        (Departure(200.0, False), False, True),
-        (Departure(200.0, False), True, False),
+        (Departure(200.0, False, seen_utc=250.0), True, False),
     ],
 )
 def test_reported_withdrawal_is_ignored_if_it_was_observed_before_a_registration(

@@ -1,6 +1,7 @@
 """Which lookups a server answers for an agent whose catalog has not synced yet."""
 
 import asyncio
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -8,13 +9,14 @@ import pytest
 from svcmesh.api.common.authorization import FILTERED_HEADER
 from svcmesh.api.common.readiness import ALONE, WAIT_S
 from svcmesh.api.common.startup_reads import IN_FLIGHT_MAX, RETRY_S_MAX
-from svcmesh.catalog.readiness import Doubt, Readiness
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.readiness import Doubt
 from svcmesh.cluster.lan.tags import ALLOW_TAG, ENFORCED_TAG
 from svcmesh.store.results import NoLeaderError
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.direct import DirectApi, now
 from tests.svcmesh.api.fakes import config, member
+from tests.svcmesh.catalog.replica.rows import service
+from tests.svcmesh.cluster.scripted_catalog import ScriptedCatalog
 from tests.virtual import in_virtual_time
 
 CLIENT = config(server=False)
@@ -28,9 +30,10 @@ class Starting(DirectApi):
     def __init__(self):
         self.tokens = Tokens({"anonymous": "", "a": "", "b": ""})
         agent = agent_with_acls(self.tokens)
-        agent.config, agent.readiness, agent.lan.servers = CLIENT, Readiness(Sync.SYNCING), []
-        versions = SimpleNamespace(offer=lambda _: agent.catalog.clock)
-        agent.catalog.replica = SimpleNamespace(versions=versions)
+        agent.catalog = catalog = ScriptedCatalog(expects_peers=True)
+        catalog.peer_phase = None
+        catalog.member_alive("silent", "id-silent", is_peer=True)
+        agent.config, agent.readiness, agent.lan.servers = CLIENT, catalog.readiness, []
         agent.confirmation.call_after_own_writes = self._ask
         super().__init__(agent)
         self.status, self.headers, self.reachable_at = 200, {"X-Consul-Index": "99999"}, 0
@@ -46,7 +49,8 @@ class Starting(DirectApi):
         return [self.status, self.headers, FROM_SERVER.encode(), ""]
 
     def sync_in(self, delay_s):
-        asyncio.get_running_loop().call_later(delay_s, self.agent.readiness.change, Sync.COMPLETE)
+        finish = partial(self.agent.catalog.expect_no_peers, any_more=True)
+        asyncio.get_running_loop().call_later(delay_s, finish)
 
 
 @pytest.mark.parametrize(
@@ -104,7 +108,7 @@ async def test_lookups_are_shared_only_by_one_token_and_between_two_local_writes
     queries = [api.get(WEB, token=token) for token in ("", "a", "a", "b")]
     await asyncio.sleep(0.5)
     assert len(api.asked) == 3
-    api.agent.catalog.clock += 1
+    api.agent.catalog.put_own(service("db"))
     await api.get(WEB, token="a")
     assert len(api.asked) == 4
     assert [FILTERED_HEADER in (await one).headers for one in queries] == [False, True, True, True]
