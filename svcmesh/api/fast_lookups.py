@@ -33,7 +33,7 @@ from svcmesh.net.http.lists import ROWS_PER_STEP, encode_few
 from svcmesh.net.http.messages import Request, Response
 from svcmesh.net.http.reader import FastPathKey
 from svcmesh.net.http.responses import COMPRESS_INLINE_BYTES_MAX, maybe_compress
-from svcmesh.net.http.routing import Route, split_target
+from svcmesh.net.http.routing import RequestContext, Route, split_target
 
 INSTANCES_MAX: Final = 24
 CHECKS_MAX: Final = 96
@@ -53,7 +53,7 @@ _QUERY_PARSERS: Final = {
 _TARGET: Final = re.compile(
     rf"""
     ({"|".join(_QUERY_PARSERS)})
-    (\w[\w.-]{{0,254}}+)                   # A service name that needs no decoding or redirect.
+    (\w[\w.-]{{0,254}})                    # A service name that needs no decoding or redirect.
     (|\?(?!.*index=[1-9]).{{0,400}})       # Changing indexes would evict the useful plans.
     """,
     re.ASCII | re.VERBOSE,
@@ -102,7 +102,8 @@ class FastLookups:
         if plan is None or not _is_small(rows):
             return None
         self._guard.check("GET", prefix + name, request.remote)
-        call = Call(agent, request, plan.route, name, plan.params)
+        # Instantiating the generic alias `Call` is much slower than instantiating its class.
+        call: Call = RequestContext(agent, request, plan.route, name, plan.params)
         key: QueryKey = prefix + name + plan.cache_suffix, request.accepts_gzip
         if (resolver := agent.acl_resolver) is not None:
             if not try_authorize(call, resolver, plan.permission):
