@@ -5,7 +5,18 @@ import { deregistration, maintenance, notify } from "./actions.js";
 import { h } from "./dom.js";
 import { exclusionsOf, policiesOf, verdictOf } from "./exclusions.js";
 import { decode } from "./names.js";
-import { at, addressOf, copyable, facts, heading, isMaintenance, lasting, some, state } from "./parts.js";
+import {
+  at,
+  addressOf,
+  copyable,
+  facts,
+  heading,
+  isMaintenance,
+  lasting,
+  some,
+  state,
+  tagState,
+} from "./parts.js";
 import { move, to } from "./router.js";
 import { namesOf } from "./service.js";
 import { REFRESH_MS, instanceHealth } from "./verdicts.js";
@@ -99,7 +110,7 @@ export function checkList(checks, remembersSince) {
       h(
         "li",
         { key: one.CheckID },
-        state(isMaintenance(one) ? "maintenance" : one.Status),
+        state(isMaintenance(one) ? "maintenance" : (tagState(one) ?? one.Status)),
         h(
           "div",
           h("h3", one.Name, h("span.about", how(one))),

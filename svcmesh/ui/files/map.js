@@ -169,7 +169,8 @@ function box({ key, label, filter, hosts }, states, { dc, group, leader, matches
                 "b",
                 { class: worst, title: HOST_STATES[worst] },
                 symbol(worst),
-                `${written(states.get(worst).length)} of ${written(hosts.length)}`,
+                `${written(states.get(worst).length)}/${written(hosts.length)} `,
+                worst === "failing" ? "unhealthy" : worst,
               )
             : h("span.about", count(hosts.length, "host")),
         ),

@@ -11,7 +11,7 @@ const STATES = {
   critical: ["✕", "Critical"],
   failed: ["✕", "Failed"],
   suspected: ["◎", "Suspected"],
-  failing: ["▲", "Failing"],
+  failing: ["▲", "Unhealthy"],
   flapping: ["≈", "Flapping"],
   warning: ["!", "Warning"],
   withdrawn: ["−", "Withdrawn"],
@@ -21,6 +21,8 @@ const STATES = {
   over: ["✓", "Resolved"],
   unknown: ["?", "Unknown"],
   left: ["–", "Left"],
+  "tag-on": ["●", "Tag on"],
+  "tag-off": ["○", "Tag off"],
 };
 /** State names, the most severe first. */
 export const RANKS = Object.keys(STATES);
@@ -91,6 +93,12 @@ export const serviceOf = (subject, name) => (subject === "routing" ? name.split(
 
 /** Return whether a check represents maintenance mode. */
 export const isMaintenance = (check) => /^_(node|service)_maintenance/.test(check.CheckID);
+
+/** Return "tag-on" or "tag-off" for a tag check, which always passes (`catalog/tag_checks.py`), or else null. */
+export function tagState(check) {
+  const result = check.Status === "passing" && /^Tag "[\w-]{1,63}" is (on|off): /.exec(check.Output);
+  return result ? `tag-${result[1]}` : null;
+}
 
 /** Explanations that replace terse API errors. */
 const ERROR_TEXTS = {
