@@ -113,8 +113,8 @@ def _own_health(report: dict[str, Json]) -> str:
     return (
         f"loop lag {report['LoopLagMs']:.0f} ms at most in the last minute, "
         f"clock {report['ClockDriftMs']:+.0f} ms from the peers' median, "
-        f"health score {report['HealthScore']}, "
-        f"gossip sent as {_describe_encryption(report['Encryption'])}"
+        f"health score {report['HealthScore']} (0 is best), "
+        f"gossip {_describe_encryption(report['Encryption'])}"
     )
 
 
@@ -173,4 +173,6 @@ def _duration(rtt_ms: float | None) -> str:
 
 
 def _describe_encryption(encryption: str) -> str:
-    return encryption if encryption == "plain text" else f"encrypted with key {encryption}"
+    return (
+        "sent as plain text" if encryption == "plain text" else f"encrypted with key {encryption}"
+    )

@@ -4,9 +4,10 @@ from typing import Final
 
 from svcmesh.lib.golang.urls import path_segment
 
-from ..client import CLIENT, Client, Json, failing, get_agent_self
-from ..errors import CommandError, FlagError
+from ..client import CLIENT, Client, Json, NotFoundError, failing, get_agent_self
+from ..errors import ApiError, CommandError, FlagError
 from ..flags import command, flag, reject_empty
+from ..instance_hints import instance_hint
 from ..output import echo, echo_lines
 from ..tables import FORMAT, print_json
 
@@ -80,7 +81,11 @@ def maint(
         path = path or "agent/maintenance"
     noun = "service" if service else "node"
     with failing(f"Error {'enabling' if enable else 'disabling'} {noun} maintenance"):
-        client.send("PUT", f"/v1/{path}", query)
+        try:
+            client.send("PUT", f"/v1/{path}", query)
+        except NotFoundError as error:
+            hint = instance_hint(client, service, "-service") if service and not datacenter else ""
+            raise ApiError(f"{error}{hint}") from None
     for_service = f' for "{service}"' if service else ""
     state = "enabled" if enable else "disabled"
     on_node = f" on {node}" if node else ""

@@ -2,22 +2,22 @@
 
 import os
 import re
+import sys
 from typing import Final
 
 from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import format_duration
 from svcmesh.lib.golang.urls import path_segment
-from svcmesh.lib.phrases import join_truncated
 
 from ..client import READER, Client, failing, require_local_datacenter
-from ..errors import ApiError, CommandError
+from ..errors import CommandError
 from ..flags import flag, key_value_pairs, reject_empty, reject_empty_arguments
 from ..groups import LazyGroup
+from ..instance_hints import instance_hint
 from ..output import echo, echo_lines
 from ..tables import FORMAT, print_json
 from .peering import NO_PEERING
 
-INSTANCES_SHOWN: Final = 5
 CHECK_INTERVAL_S: Final = 10.0
 
 services: Final = LazyGroup(
@@ -186,28 +186,12 @@ def _deregister(client: Client, service_id: str, failure: str, *, is_listed: boo
             f"/v1/agent/service/deregister/{escaped}",
             [("failed", failure)] if failure else [],
         )
-    # Standard output and the exit code are the same as in Consul, because scripts rely on them.
-    echo_lines(f"Deregistered service: {service_id}")
+    # Scripts rely on Consul's standard output and exit code, even if the ID is unknown.
+    if not (is_missing and sys.stdout.isatty()):
+        echo_lines(f"Deregistered service: {service_id}")
     if is_missing:
         text = f'Nothing was deregistered: this agent has no service with the ID "{service_id}".'
-        echo(f"{text}{_deregistration_hint(client, service_id)}", err=True)
-
-
-def _deregistration_hint(client: Client, given: str) -> str:
-    """Return a "Did you mean" hint with the `-id` and `-node` flags of matching instances.
-
-    An instance matches if its ID or service name is `given`. Return "" if the lookup fails.
-    """
-    try:
-        found = client.get(f"/v1/agent/why/service/{path_segment(given)}")
-    except ApiError:
-        return ""  # the service does not exist, or the token cannot read it
-    flags = [
-        f"-id={one['ServiceID']}"
-        + ("" if one["Node"] == found["AskedOf"] else f" -node={one['Node']}")
-        for one in found["Instances"]
-    ]
-    return f" Did you mean: {join_truncated(sorted(flags, key=len), INSTANCES_SHOWN)}"
+        echo(f"{text}{instance_hint(client, service_id, '-id')}", err=True)
 
 
 def _matching_ids(client: Client, expression: str) -> list[str]:

@@ -21,7 +21,7 @@ WAN_UNCHANGED: Final = (
     "only the LAN pool was changed, because the WAN pool has its own key or is disabled. To change "
     "the WAN key, use -wan with a different key"
 )
-STILL_ALIVE: Final = "that server is listed as alive. If it is still running, this has no effect"
+STILL_ALIVE: Final = "that member is listed as alive. If it is still running, this has no effect"
 _LAN, _WAN = "LAN", "WAN"
 
 
@@ -107,9 +107,8 @@ async def force_leave(call: Call) -> Response:
     Unlike Consul 1.8, this accepts the name of a server in another datacenter.
     """
     wan_members = call.components.wan.members() if "wan" in call.params else ()
-    is_alive = any(
-        one.name == call.rest and one.status is MemberStatus.ALIVE for one in wan_members
-    )
+    members = wan_members if "wan" in call.params else call.components.lan.pool.gossip.members()
+    is_alive = any(one.name == call.rest and one.status is MemberStatus.ALIVE for one in members)
     if _force_leave_if_known(call):
         return _success(note=STILL_ALIVE if is_alive else "")
     hint = ": names in the WAN pool have the form NODE.DATACENTER" if wan_members else ""

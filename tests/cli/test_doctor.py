@@ -51,7 +51,7 @@ def test_only_unusual_measurements_are_printed(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/doctor", {**REPORT, "LoopLagMs": 900, "Members": [SICK, FINE]})
     assert run("doctor").out.splitlines()[:5] == [
         "n1: loop lag 900 ms at most in the last minute, clock -3 ms from the peers' median, "
-        "health score 0, gossip sent as encrypted with key 17f2598d",
+        "health score 0 (0 is best), gossip encrypted with key 17f2598d",
         "",
         "Node  Address         UDP  TCP     Datagram  Encryption  Problem",
         "n3    127.0.0.2:8301  -    1.1 ms  -         unknown     no answer by UDP; slow",

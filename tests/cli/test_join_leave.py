@@ -80,3 +80,22 @@ def test_leave_says_if_the_unit_stays_enabled(
         link.symlink_to("svcmesh.service")
     api.answer("/v1/agent/leave", "")
     assert ("systemctl disable svcmesh" in run("leave").err) == is_enabled
+
+
+def test_failed_join_shows_a_terminal_its_reason_and_the_advice_once(run, api, monkeypatch):
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    reason = "Member 'b' part of wrong datacenter 'dc2'"
+    text = f"1 error occurred:\n\t* Failed to join b: {reason}: use -wan\n\nUse -wan."
+    api.answer("/v1/agent/join/b", text, status=500)
+    assert run("join", "b").err.startswith(f"Error joining address 'b': {reason}\nUse -wan.\n")
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_join_tells_a_terminal_if_the_agent_is_still_alone(run, api, monkeypatch, count):
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    member = {"Name": "a", "Addr": "", "Port": 1, "Status": 1, "Tags": {}}
+    api.answer("/v1/agent/join/b", "")
+    api.answer("/v1/agent/members", [member] * count)
+    result = run("join", "b")
+    assert result.status == 0
+    assert ("Successfully" in result.out, "only member" in result.err) == (count > 1, count == 1)

@@ -114,3 +114,11 @@ def test_nothing_in_maintenance_prints_nothing(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/checks", {})
     assert run("maint").out == ""
     assert json.loads(run("maint", "-format=json").out) == {"Node": None, "Services": []}
+
+
+def test_unknown_service_id_suggests_the_instances_of_that_service(run, api):
+    instance = {"Node": "n1", "ServiceID": "web-1", "Service": "web"}
+    api.answer("/v1/agent/why/service/web", {"AskedOf": "n1", "Instances": [instance]})
+    result = run("maint", "-enable", "-service=web")
+    assert result.status == 1
+    assert result.err.endswith("Did you mean: -service=web-1\n")

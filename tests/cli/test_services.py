@@ -287,3 +287,11 @@ def test_check_outside_a_service_is_not_dropped_silently(
     result = run("services", "register", str(file))
     assert (result.status, result.out) == (0, "Registered service: web\n")
     assert 'check "up" is ignored' in result.err
+
+
+def test_terminal_is_not_told_that_an_unknown_id_was_deregistered(run, api, monkeypatch):
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    api.answer("/v1/agent/service/deregister/web", "")
+    result = run("services", "deregister", "-id=web")
+    assert (result.status, result.out) == (0, "")
+    assert result.err.startswith("Nothing was deregistered")

@@ -186,3 +186,8 @@ async def test_log_is_streamed_until_the_client_disconnects() -> None:
 async def test_unknown_log_level_is_rejected(client: Client) -> None:
     answer = await client.get("/v1/agent/monitor?loglevel=bogus")
     assert (answer.status, answer.text) == (400, "Bad request: Unknown log level: bogus")
+
+
+async def test_force_leave_of_a_live_member_has_a_note(client: Client) -> None:
+    answer = await client.put("/v1/agent/force-leave/n1")
+    assert "is listed as alive" in answer.headers["X-Svcmesh-Note"]
