@@ -1,4 +1,4 @@
-"""The text that an agent prints at startup, before its log."""
+"""The text that an agent prints at startup, besides its log."""
 
 from collections.abc import Iterator
 
@@ -16,7 +16,7 @@ from svcmesh.revision import revision
 def banner(agent: Agent) -> str:
     """Return the startup banner with the agent's identity and addresses, in Consul's format.
 
-    In development mode, it omits what does not apply, and shows how to try the agent.
+    In development mode, it omits what does not apply.
     """
     config = agent.config
     ports = config.ports
@@ -49,9 +49,14 @@ def banner(agent: Agent) -> str:
         ),
     }
     lines = _aligned(rows)
-    if config.dev and (steps := dict(first_steps(config))):
-        lines += ["", "==> Try it:", *_aligned(steps)]
     return "\n".join([*lines, "", "==> Log data will now stream in as it occurs:", ""])
+
+
+def running_notice(config: AgentConfig) -> str:
+    """Return the text for an agent that has started. In development mode, it says what to try."""
+    steps = dict(first_steps(config)) if config.dev else {}
+    suggestions = ["", "==> Try it:", *_aligned(steps), ""] if steps else []
+    return "\n".join([*suggestions, "==> svcmesh agent running!"])
 
 
 def first_steps(config: AgentConfig) -> Iterator[tuple[str, str]]:

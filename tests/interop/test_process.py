@@ -48,6 +48,13 @@ def test_dev_banner_has_a_working_dig_command_and_stays_json(tmp_path: Path) -> 
     assert "HTTPS: -1" not in text
 
 
+def test_dev_agent_that_cannot_start_suggests_nothing_to_try(tmp_path: Path) -> None:
+    with running(Svcmesh("n1", "127.0.24.2", tmp_path, "-dev")):
+        second = Svcmesh("n2", "127.0.24.2", tmp_path, "-dev")
+        assert second.process.wait(timeout=60) == 1
+    assert "Try it" not in second.output()
+
+
 def test_all_startup_output_is_json_with_log_json(tmp_path: Path) -> None:
     with running(
         Svcmesh("n1", "127.0.24.2", tmp_path, "-log-json", "-server", "-bootstrap")
