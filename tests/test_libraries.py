@@ -113,7 +113,18 @@ def test_create_names_an_invalid_argument(argument, value):
         asyncio.run(Gossip.create(**arguments))
 
 
-@pytest.mark.parametrize("targets", ["0", ANY_PORT, [ANY_PORT]])
+def test_join_accepts_the_address_of_another_pool():
+    async def join():
+        async with (
+            await Gossip.create(FAST, name="a", bind=ANY_PORT) as pool,
+            await Gossip.create(FAST, name="b", bind=ANY_PORT) as other,
+        ):
+            return await pool.join([other.address])
+
+    assert asyncio.run(join()).contacted
+
+
+@pytest.mark.parametrize("targets", ["0", ANY_PORT, [7946]])
 def test_join_needs_a_list_of_strings(targets):
     async def join():
         async with await Gossip.create(FAST, name="a", bind=ANY_PORT) as pool:

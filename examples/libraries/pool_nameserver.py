@@ -27,6 +27,7 @@ async def main(name: str, dns_port: str, *peers: str) -> None:
         if peers and not (result := await pool.join(peers)).contacted:
             sys.exit(f"cannot join: {result.errors}")
         await server.start([("127.0.0.1", int(dns_port))])
+        print("members can join at", pool.address)
         print("listening on port", server.addresses[0][1], flush=True)
         await asyncio.Event().wait()
 
