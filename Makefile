@@ -264,7 +264,7 @@ programs: $(INSTALLED)  ## Install the third-party programs that the interop tes
 # Each entry is a program and the packages to install if it is missing.
 DEBIAN_PROGRAMS := chromium:chromium,chromium-sandbox,fonts-liberation curl:curl dig:bind9-dnsutils dnsmasq:dnsmasq-base \
 	haproxy:haproxy host:bind9-host ip:iproute2 iptables:iptables kdig:knot-dnsutils named:bind9 nft:nftables \
-	nginx:nginx-light npm:npm openssl:openssl promtool:prometheus rclone:rclone fusermount:fuse3 serf:serf \
+	nginx:nginx-light npm:npm openssl:openssl promtool:prometheus rclone:rclone fusermount:fuse3 redis-server:redis-server serf:serf \
 	systemd-analyze:systemd unbound:unbound
 
 debian-programs:
