@@ -173,3 +173,16 @@ def test_client_forgets_comparisons_that_a_firewall_keeps_it_from_repeating(clus
     cluster.set_firewall("hub")
     cluster.advance(30)
     assert compared() == ["s1"]
+
+
+@pytest.mark.slow
+def test_doctor_names_an_outbound_only_client_and_not_the_clients_that_report_it(cluster):
+    s1, c1, c2, *_ = nodes = cluster.add("s1 c1 c2 c3 c4 c5 c6")
+    cluster.set_firewall("outbound-only", is_stateful=True)
+    cluster.launch(nodes)
+    cluster.advance(20)
+    for node in s1, c2:
+        [note] = node.get("agent/doctor")["Notes"]
+        assert "accept no incoming gossip" in note
+        assert note.endswith("servers: c1.")
+    assert "cannot connect to this agent" in c1.get("agent/doctor")["Notes"][0]

@@ -60,3 +60,22 @@ def test_role_source_and_pool_size_determine_the_recipients(role, source, size, 
     agent.run(RECAP_DELAY_S)
     sent = {(kind, to) for kind in (Pages, Relay, Summaries) for to in agent.recipients(kind)}
     assert sent == messages_for(recipients, agent.tree)
+
+
+@pytest.mark.parametrize("source", ["written", "direct", "tree", "fetched"])
+def test_agent_passes_new_pages_to_the_dependents_that_it_watches(source):
+    agent = FirewalledAgent(Role.ORDINARY, is_large=True)
+    agent.topology.neighbors = [agent.topology.dependents["dmz"]]
+    add_record(agent, source)
+    agent.run(RECAP_DELAY_S)
+    assert set(agent.recipients(Pages)) == {"dmz"}
+
+
+@pytest.mark.parametrize(("size", "recipients"), [("small", "mesh, fan-out"), ("large", "hubs")])
+def test_dependent_beyond_the_limit_also_writes_to_other_clients(monkeypatch, size, recipients):
+    monkeypatch.setattr("gossip.swim.hubs.topology.DEPENDENTS_MAX", 1)
+    agent = FirewalledAgent(Role.DEPENDENT, is_large=size == "large")
+    add_record(agent, "written")
+    agent.run(RECAP_DELAY_S)
+    assert {(Pages, to) for to in agent.recipients(Pages)} == messages_for(recipients, agent.tree)
+    assert bool(agent.recipients(Relay)) == (size == "large")

@@ -1,0 +1,160 @@
+"""Which members one member may suspect after it has lost its hub, m1."""
+
+import pytest
+
+from gossip.swim.effects import OpenTcpPing
+from gossip.swim.hubs.topology import cause_for
+from gossip.swim.tcp_ping import NO_RESPONSE
+from gossip.wire.messages import Ack, Ping
+from tests.gossip.machines import ME, address, alive
+from tests.gossip.swim.hubs.bench import TAGS, HubBench, recipients
+
+
+def started(roles, **settings):
+    bench = HubBench(roles, **settings)
+    bench.notice_roles()
+    return bench
+
+
+def block_m2(bench):
+    bench.silent.add(address(2))
+    bench.tcp_failures[address(2)] = NO_RESPONSE
+
+
+def with_blocked_member(*, open_s=10, blocked_s=3):
+    bench = started("o Ho")
+    bench.run_for(open_s)
+    block_m2(bench)
+    bench.receive(alive(2, 2, tags=TAGS["d"]))
+    bench.run_for(blocked_s)
+    return bench
+
+
+def lose_hub(bench, how="suspect"):
+    if how == "restart":
+        bench.answer(bench.receive(alive(1, 2, tags=TAGS["R"])))
+        how = "suspect"
+    before = len(bench.effects)
+    bench.put(1, how)
+    bench.answer(bench.effects[before:])
+
+
+def may_suspect_after(bench, duration_s):
+    bench.run_for(duration_s)
+    return bench.topology.may_suspect("m2")
+
+
+@pytest.mark.parametrize(
+    ("open_s", "blocked_s", "expected"), [(10, 84, True), (10, 86, False), (9, 3, False)]
+)
+def test_recently_open_path_is_judged_ten_seconds_after_the_loss(open_s, blocked_s, expected):
+    bench = with_blocked_member(open_s=open_s, blocked_s=blocked_s)
+    lose_hub(bench)
+    assert not may_suspect_after(bench, 9.5)
+    assert may_suspect_after(bench, 1) is expected
+
+
+def test_return_of_a_hub_ends_the_outage_and_the_next_one_waits_again():
+    bench = with_blocked_member()
+    lose_hub(bench)
+    assert may_suspect_after(bench, 11)
+    bench.receive(alive(1, 2, tags=TAGS["H"]))
+    assert not may_suspect_after(bench, 0)
+    lose_hub(bench)
+    assert not may_suspect_after(bench, 9)
+
+
+@pytest.mark.parametrize("how", ["restart", "left"])
+def test_announced_stop_never_makes_a_new_firewall_a_partition(how):
+    bench = with_blocked_member()
+    lose_hub(bench, how)
+    assert not may_suspect_after(bench, 120)
+
+
+def test_neighbor_that_falls_silent_just_before_an_announced_stop_is_judged_late():
+    bench = started("o Hd")
+    bench.answer(bench.receive(Ack(0), address(2)))
+    block_m2(bench)
+    lose_hub(bench, "restart")
+    assert not may_suspect_after(bench, 89)
+    assert may_suspect_after(bench, 2)
+
+
+def test_member_that_still_connects_to_the_local_one_is_not_beyond_a_partition():
+    bench = with_blocked_member()
+    lose_hub(bench)
+    bench.swim.handle_tcp_ping(Ping(1, ME, address(2).packed, address(2).port, "m2"))
+    assert not may_suspect_after(bench, 20)
+
+
+def test_udp_ack_shows_an_open_path_only_while_a_firewall_would_track_the_flow():
+    bench = with_blocked_member(open_s=0)
+    lose_hub(bench)
+    bench.receive(Ack(0), address(2))
+    assert may_suspect_after(bench, 19)
+    assert not may_suspect_after(bench, 3)
+
+
+def test_tcp_ack_shows_an_open_path_for_the_whole_outage():
+    bench = started("o Hd")
+    lose_hub(bench, "left")
+    assert may_suspect_after(bench, 3)
+    block_m2(bench)
+    assert may_suspect_after(bench, 60)
+
+
+def test_path_whose_first_check_after_the_loss_fails_is_checked_again_soon():
+    bench = with_blocked_member(open_s=0)
+    lose_hub(bench)
+    assert not may_suspect_after(bench, 3)
+    bench.tcp_failures.clear()
+    assert may_suspect_after(bench, 3)
+
+
+@pytest.mark.parametrize(("others", "delays"), [(0, [20, 40, 60]), (27, [30, 60])])
+def test_open_path_is_checked_less_often_in_a_large_pool_and_until_it_fails(others, delays):
+    bench = started("o Hd" + "o" * others)
+    bench.answer(bench.receive(Ack(0), address(2)))
+    assert bench.delays(OpenTcpPing, 60) == delays
+    assert not bench.topology.has_path("m2")
+    block_m2(bench)
+    assert len(bench.delays(OpenTcpPing, 90)) == 1
+
+
+def test_dependent_without_a_hub_watches_three_neighbors():
+    bench = started("d " + "d" * 9)
+    bench.run_for(10)
+    assert len(bench.topology.direct) == 9
+    assert len(recipients(Ping, bench.run_for(10))) == pytest.approx(30, abs=3)
+
+
+def test_dependent_has_no_hub_from_three_silent_intervals_until_the_next_ping():
+    bench = started("d Hd")
+    ping = Ping(1, ME, address(1).packed, address(1).port, "m1")
+    for _ in range(2):
+        bench.receive(ping, address(1))
+        bench.run_for(3)
+        assert bench.topology.sync_partners() == ["m1"]
+        bench.run_for(1)
+        assert not bench.topology.sync_partners()
+
+
+def test_reported_member_is_tested_by_tcp_although_it_answers_by_udp():
+    bench = HubBench("o Ho2")
+    bench.tcp_failures[address(2)] = NO_RESPONSE
+    bench.notice_roles()
+    bench.run_for(1)
+    assert bench.causes() == [cause_for("m2")]
+
+
+def test_dependent_keeps_its_role_until_its_blocked_path_also_passes_tcp():
+    bench = started("o Ho")
+    block_m2(bench)
+    bench.run_for(1)
+    bench.set_role(0, "2")
+    bench.silent.clear()
+    bench.run_for(10)
+    assert None not in bench.causes()
+    bench.tcp_failures.clear()
+    bench.run_for(10)
+    assert None in bench.causes()
