@@ -20,7 +20,7 @@ class RepeatFilter:
     def note(self, key: Hashable, size_bytes: int) -> bool:
         """Record a request for `key`, and return whether it is a repetition.
 
-        `size_bytes` is the space that the value would take in the cache, and must be positive.
+        `size_bytes` is the space that the value would occupy in the cache, and must be positive.
         """
         key_hash = hash(key)
         if key_hash in self._hashes:

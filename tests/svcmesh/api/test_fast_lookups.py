@@ -216,6 +216,7 @@ async def test_only_small_lists_are_built_in_one_step(instances, checks, output_
     client = Client(agent)
     assert len(json.loads((await client.get(WEB))[1])) == instances
     assert client.regular_count == (0 if is_fast else 1)
+    assert agent.metrics.sampled[Series("http.GET.v1.health.service._")].count == 1
 
 
 async def test_pipelined_lookups_yield_to_other_connections():

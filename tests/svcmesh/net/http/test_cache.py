@@ -12,7 +12,7 @@ from tests.svcmesh.net.http.wire import Wire, head_lines, run
 
 WEB = b"GET /v1/health/service/web HTTP/1.1\r\nHost: localhost\r\n\r\n"
 REPEATS = 4
-"""The first two responses are built. The others are cached, and also skip the parser."""
+"""The first two responses are built. Later requests hit the cache, and skip the parser."""
 
 
 def test_response_is_cached_until_the_catalog_changes() -> None:
