@@ -189,6 +189,50 @@ def test_old_and_new_agents_share_instances_and_a_new_one_is_the_youngest(
             assert "Traceback" not in agent.output()
 
 
+def test_old_and_new_agents_tell_each_others_planned_removals_from_failures(tmp_path: Path) -> None:
+    old = earlier_release(PREVIOUS_RELEASE, tmp_path)
+    flags = ("-server", "-bootstrap-expect=2", f"-retry-join={LEADER}", "-retry-interval=1s")
+    agents = [
+        Svcmesh("old", LEADER, tmp_path, *flags, tree=old),
+        Svcmesh("new", "127.0.48.2", tmp_path, *flags),
+    ]
+    remove, fail = "service/deregister/{}", "check/fail/service:{}"
+    cases = {
+        "stopped": ([remove], "withdrawn"),
+        "drained": (["service/maintenance/{}?enable=true", fail, remove], "withdrawn"),
+        "failed": ([fail, remove], "outage"),
+        "crashed": ([f"{remove}?failed=killed"], "outage"),
+    }
+    services = {f"{one.name}-{case}": (one, *cases[case]) for one in agents for case in cases}
+    expected = {name: state for name, (_, _, state) in services.items()}
+
+    def look_up(agent: Svcmesh) -> list[object]:
+        questions = (DNSRecord.question(f"{name}.service.consul") for name in services)
+        return [DNSRecord.parse(one.send(agent.address, 8600, timeout=10)).rr for one in questions]
+
+    def states(agent: Svcmesh) -> dict[str, str]:
+        look_up(agent)
+        details = agent.http("/v1/agent/doctor")["Details"]
+        return {one["Name"]: one["Severity"] for one in details if one["Name"] in services}
+
+    with running(*agents):
+        wait_for_two_servers(agents)
+        for name, (host, _, _) in services.items():
+            host.register(Name=name, Port=80, Check={"TTL": "1h", "Status": "passing"})
+        wait_until(lambda: all(all(look_up(one)) for one in agents), what="all instances")
+        for name, (host, steps, _) in services.items():
+            for step in steps:
+                host.http(f"/v1/agent/{step.format(name)}", method="PUT")
+        for agent in agents:
+            wait_until(
+                lambda a=agent: states(a) == expected,
+                what=lambda a=agent: str(states(a)),
+                every_s=1,
+            )
+            wait_until(lambda a=agent: a.http("/v1/agent/consistency")["Agrees"], what="agreement")
+        assert "_service_crash" not in str(agents[1].http("/v1/agent/history"))
+
+
 def test_old_and_new_datacenters_write_to_each_other(tmp_path: Path) -> None:
     old = earlier_release(PREVIOUS_RELEASE, tmp_path)
 
