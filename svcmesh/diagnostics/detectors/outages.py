@@ -14,6 +14,7 @@ from svcmesh.diagnostics.outages import Unanswered
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Ref, Severity, Subject
 
 _CLIENTS: Final = "`svcmesh lookups -failed` lists its clients."
+_UNSEEN: Final = Cause("this agent has no readable record of its last instances", has_reason=False)
 
 
 def with_unanswered(
@@ -64,7 +65,12 @@ def with_unanswered(
             found.append(_vanished(one, severity, readable))
         elif one.name == ref.name and ref in positions:
             # The instances are in maintenance, flapping or starting.
-            found[positions[ref]] = replace(found[positions[ref]], severity=severity)
+            own = found[positions[ref]]
+            problem = replace(own, severity=severity)
+            if own.is_planned and not one.is_withdrawn:
+                # The last instance outside maintenance has failed, and is no longer registered.
+                problem = yield from with_name_causes(problem, one, catalog, result_filter)
+            found[positions[ref]] = problem
         elif one.is_withdrawn:
             found.append(_without_instance(one, severity))
         else:
@@ -102,6 +108,6 @@ def _vanished(name: Unanswered, severity: Severity, departures: Sequence[Change]
         "is no longer registered, but is still looked up",
         "Register it again, or reconfigure its clients. `svcmesh lookups -failed` lists them.",
         since_utc=departures[0].at_utc if departures else name.since_utc,
-        causes=tuple(map(deregistration_cause, departures[:CAUSES_MAX])),
+        causes=tuple(map(deregistration_cause, departures[:CAUSES_MAX])) or (_UNSEEN,),
         is_predicate=True,
     )

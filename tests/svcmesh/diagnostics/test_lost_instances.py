@@ -21,6 +21,7 @@ from svcmesh.diagnostics.headline import headline
 from svcmesh.diagnostics.problems import Severity
 from tests.svcmesh.api.acl_fakes import rules
 from tests.svcmesh.diagnostics.lookups.cluster import in_cluster
+from tests.svcmesh.routing.fakes import set_policy
 
 REPLICA = ServiceRecord("pg", "pg", tags=("standby",))
 PRIMARY = replace(REPLICA, tags=("Primary",), meta={"role": "rw"})
@@ -38,8 +39,8 @@ CHANGES = {
 TAG, META = {"tags": ("primary",)}, {"service_meta": (("role", "rw"),)}
 
 
-def diagnose(criteria, events, authorizer=EVERYTHING):
-    """Return the headline and the outage of a query after events of the form "NODE CHANGE TIME".
+def diagnose(criteria, events, authorizer=EVERYTHING, name="main.query"):
+    """Return the headline and the outage of `name` after events of the form "NODE CHANGE TIME".
 
     At first, the node `a` has the primary, and `b` and `c` have replicas.
     """
@@ -50,6 +51,7 @@ def diagnose(criteria, events, authorizer=EVERYTHING):
         agent = cluster.catalog
         query = QueryRecord(id="1", name="main", claim=1, service="pg", **criteria)
         agent.change(ExternalNode(""), query)
+        set_policy(agent.view, "shop", "primary.pg=1")
         for node, service in ("a", PRIMARY), ("b", REPLICA), ("c", REPLICA):
             for record in NodeRecord(node, "10.0.0.2", "dc1"), service, CHECK, ROLE:
                 agent.change(ExternalNode(node), record)
@@ -59,7 +61,7 @@ def diagnose(criteria, events, authorizer=EVERYTHING):
             change = RecordChanged(ExternalNode(node), kind, (old or new).id, old, new)
             agent.view.apply(change)
             agent.changes.note(change, is_synced=True, now_utc=float(at_utc))
-        cluster.server.dns("main.query", NXDOMAIN)
+        cluster.server.dns(name, NXDOMAIN)
         await sleep(2)
         agent.lookups = cluster.server.stats
         problems.extend(await agent.findings.problems(ResultFilter(authorizer), age_s_max=0))
@@ -114,3 +116,16 @@ def test_outage_hides_the_nodes_and_the_query_that_the_token_cannot_read(events)
     summary, outage = diagnose(TAG, events, Authorizer(rules("service:r:pg node:r:b")))
     assert summary == "pg (prepared query) is down: your ACL token cannot read its last instances"
     assert [cause.node for cause in outage.causes] == [""]
+
+
+def test_maintenance_does_not_hide_that_the_last_instance_failed_and_was_removed():
+    events = "b drains 1, c drains 1, a fails 49, a removed 50"
+    _, outage = diagnose({}, events, name="pg.service")
+    assert (outage.since_utc, outage.summary) == (50, "pg is down: pg on a was deregistered")
+
+
+@pytest.mark.parametrize("name", ["primary.pg", "shop"])
+def test_tag_and_routing_policy_are_explained_like_a_query(name):
+    summary, outage = diagnose({}, "a fails 50, b fails 60", name=f"{name}.service")
+    assert summary == f"{name} is down: a failed a health check"
+    assert (outage.since_utc, outage.under) == (50, None)
