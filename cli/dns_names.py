@@ -4,7 +4,6 @@ Commands print such names without the domain, and without `.service` where they 
 `db.service.dc2`, `main.query` or `db.connect`. `full_name` reverses that.
 """
 
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -88,7 +87,7 @@ def require_local(client: Client, name: str, parsed: ServiceName | NodeName) -> 
         )
 
 
-def _labels(name: str) -> Sequence[bytes]:
+def _labels(name: str) -> tuple[bytes, ...]:
     return split_labels((encode_name(name) or b"\0").lower())
 
 

@@ -1,4 +1,4 @@
-"""Fetches the agent's verdicts on a DNS name: which instances DNS returns, and why not the others.
+"""Fetches the agent's verdicts on a DNS name: whether DNS returns each instance, or why not.
 
 `why` and `resolve` both show these verdicts.
 """

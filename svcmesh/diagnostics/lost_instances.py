@@ -85,7 +85,7 @@ def find_lost_instances(
 
 
 def _failing_checks(row: ServiceRow, selection: Selection) -> list[tuple[CheckRow, ServiceRow]]:
-    """Return an instance's own failing checks, or else its node's. None counts in maintenance."""
+    """Return the failing checks of an instance outside maintenance, or else those of its node."""
     checks = [] if is_in_maintenance(row) else selection.excluding_checks(row)
     own = [check for check in checks if check.record.service_id]
     return [(check, row) for check in own or checks]

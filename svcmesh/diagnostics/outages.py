@@ -72,7 +72,7 @@ class Unanswered(Struct, frozen=True):
     blames: tuple[Ref, ...] = ()
     lost: LostInstances = LostInstances()
     query: tuple[str, QueryRow] | None = None
-    """For a prepared query, its name, such as `db.query`, and the row to check against ACLs."""
+    """A prepared query's name, such as `db.query`, and its row, to check against ACLs."""
     datacenter: str = ""
     """Empty unless the name is in another datacenter."""
 
@@ -119,7 +119,7 @@ class Outages:
             if name == service and is_outdated(reported, log, name):
                 reported = None
             departure = best_known(own_departure(self._engine, log, name, service), reported)
-            # The server's clock can be ahead of this agent's.
+            # The server's clock can be ahead of the local clock.
             since_utc = asked.failing_since_utc if asked.failing_since_utc <= time.time() else 0
             known = replace(asked, departure=departure, failing_since_utc=since_utc)
             query = prepared_query(self._engine, name, service)

@@ -135,7 +135,7 @@ class Problem(Struct, frozen=True):
     is_host_up: bool | None = None
     """For a node whose agent has failed, whether its host still responds. Otherwise None."""
     lookup_name: str = ""
-    """For the outage of a name whose service may still be up, that name, such as `primary.db`."""
+    """The name that has the outage, such as `primary.db`, if its service may still be up."""
 
     @property
     def ref(self) -> Ref:

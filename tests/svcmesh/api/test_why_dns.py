@@ -214,7 +214,7 @@ async def test_null_weight_is_rejected(client: Client) -> None:
         ("deleted", ["the prepared query's ACL token cannot be resolved"]),
     ],
 )
-async def test_query_is_judged_by_its_own_token_and_filtered_by_the_callers(
+async def test_query_verdicts_use_the_stored_token_and_are_filtered_for_the_caller(
     accessor: str, expected: list[str]
 ) -> None:
     web, query = "service:r:web node:r:*", "query:r:main node:r:*"
