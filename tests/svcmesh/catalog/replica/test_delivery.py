@@ -1,14 +1,16 @@
 """The table of recipients in the docstring of `Delivery`, checked against a whole replica."""
 
 import pytest
+from msgspec.structs import replace
 
 from gossip.swim.hubs.topology import Role
 from svcmesh.catalog.replica.delivery import Delivery
 from svcmesh.catalog.replica.hub_relay import RECAP_DELAY_S
 from svcmesh.catalog.replica.messages import Compare, Pages, Relay, Summaries, SyncPhase
+from tests.svcmesh.catalog.replica import local_states
 from tests.svcmesh.catalog.replica.firewalled import CLIENTS, FirewalledAgent
 from tests.svcmesh.catalog.replica.rows import service
-from tests.svcmesh.catalog.replica.scripted import broadcast, page
+from tests.svcmesh.catalog.replica.scripted import SLOW, broadcast, page
 
 MESH = [*CLIENTS, "server"]
 
@@ -79,3 +81,51 @@ def test_dependent_beyond_the_limit_also_writes_to_other_clients(monkeypatch, si
     agent.run(RECAP_DELAY_S)
     assert {(Pages, to) for to in agent.recipients(Pages)} == messages_for(recipients, agent.tree)
     assert bool(agent.recipients(Relay)) == (size == "large")
+
+
+@pytest.mark.parametrize("case", ["its own", "duplicate", "large", "full transfer", "failed"])
+def test_watched_dependent_is_sent_no_useless_or_oversized_page(case):
+    agent = FirewalledAgent(Role.ORDINARY, is_large=True)
+    new = local_states.page("a", 0, 200 if case == "large" else 1)
+    message = Pages((replace(new, is_full=case == "full transfer"),), is_answer=True)
+    if case == "duplicate":
+        agent.receive(message)
+    agent.topology.neighbors = [agent.topology.dependents["dmz"]]
+    if case == "failed":
+        agent.call("member_failed", "dmz")
+    agent.receive(message, peer="dmz" if case == "its own" else "a")
+    assert agent.recipients(Pages) == []
+
+
+@pytest.mark.parametrize(
+    ("role", "peer_role", "copies"),
+    [
+        (Role.HUB, Role.DEPENDENT, 1),
+        (Role.HUB, Role.ORDINARY, 0),
+        (Role.ORDINARY, Role.DEPENDENT, 0),
+    ],
+)
+def test_only_a_hub_passes_on_a_new_peers_records_in_a_small_pool(role, peer_role, copies):
+    agent = FirewalledAgent(role)
+    agent.set_role("dmz", peer_role)
+    agent.receive(Compare(0, phase=SyncPhase.STARTING), peer="dmz")
+    add_record(agent, "fetched from dependent")
+    assert agent.recipients(Pages).count("b") == copies
+
+
+@pytest.mark.parametrize(
+    ("role", "has_hub", "partners"),
+    [
+        (Role.ORDINARY, True, MESH),
+        (Role.DEPENDENT, True, ["server"]),
+        (Role.HUB, True, [*MESH, "dmz"]),
+        (Role.ORDINARY, False, [*MESH, "dmz"]),
+        (Role.DEPENDENT, False, [*MESH, "dmz"]),
+    ],
+)
+def test_anti_entropy_avoids_firewalls_while_a_server_relays(role, has_hub, partners):
+    agent = FirewalledAgent(role)
+    if not has_hub:
+        agent.set_role("server", Role.ORDINARY)
+    agent.run(60 * SLOW["repair_interval_s"])
+    assert set(agent.recipients(Compare)) == set(partners)
