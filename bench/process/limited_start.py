@@ -15,34 +15,13 @@ import signal
 import statistics
 import sys
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
-from pathlib import Path
 
 from bench.lib.agents import Agent, Program, running, until, wait_for
+from bench.lib.cgroups import cpu_limit
 
-CGROUPS_V1, CGROUPS_V2 = Path("/sys/fs/cgroup/cpu"), Path("/sys/fs/cgroup")
-PERIOD_US = 100_000
 POLL_S = 0.02
 LIMIT_S = 120.0
 FLAGS = ("-hcl=leave_on_terminate=false",)
-
-
-@contextmanager
-def cpu_limit(cores: float) -> Iterator[str]:
-    """Create a cgroup with a CPU quota, and yield a prefix that runs a command in it."""
-    is_v1, quota_us = CGROUPS_V1.is_dir(), round(cores * PERIOD_US)
-    group = (CGROUPS_V1 if is_v1 else CGROUPS_V2) / f"svcmesh-bench-{os.getpid()}"
-    group.mkdir()
-    try:
-        if is_v1:
-            (group / "cpu.cfs_period_us").write_text(str(PERIOD_US))
-            (group / "cpu.cfs_quota_us").write_text(str(quota_us))
-        else:
-            (group / "cpu.max").write_text(f"{quota_us} {PERIOD_US}")
-        yield shlex.join(["sh", "-c", f'echo $$ >{group}/cgroup.procs && exec "$@"', "sh"])
-    finally:
-        group.rmdir()
 
 
 def resolves_service(client: Agent) -> bool:
@@ -87,7 +66,8 @@ def main() -> None:
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     # Remove the cgroup on SIGTERM too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    with cpu_limit(options.cores) as prefix:
+    with cpu_limit(options.cores) as processes:
+        prefix = shlex.join(["sh", "-c", f'echo $$ >{processes} && exec "$@"', "sh"])
         for command in options.bin:
             for kind, times_s in measure(command, prefix, options.rounds).items():
                 figures = {"median_s": statistics.median(times_s), "all_s": times_s}
