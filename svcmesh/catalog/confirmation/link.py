@@ -6,8 +6,9 @@ wait for it, and the exchange is repeated in the background until it ends in tim
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 from itertools import count
 
 from msgspec import Struct, field
@@ -17,6 +18,7 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.confirmation.messages import (
     BROADCAST_S,
     CONFIRM_S,
+    FETCH_S_MAX,
     Confirmation,
     ConfirmRecords,
     Exchange,
@@ -51,6 +53,8 @@ class Needs(Struct, kw_only=True):
     """Called with the leader's numbers for `claims`, which hold even if the exchange then fails."""
     nodes: list[NodeId] = field(default_factory=list)
     """Other nodes whose records to send."""
+    on_progress: list[Callable[[], None]] = field(default_factory=list)
+    """Called whenever an exchange with `reads_all` has fetched a part of the missing records."""
 
     @property
     def reads(self) -> bool:
@@ -63,6 +67,25 @@ class Needs(Struct, kw_only=True):
         self.claims += other.claims
         self.on_raised += other.on_raised
         self.nodes += other.nodes
+        self.on_progress += other.on_progress
+
+
+@asynccontextmanager
+async def exchange_timeout(needs: Needs) -> AsyncIterator[None]:
+    """Raise `TimeoutError` after `CONFIRM_S` without progress, or after `FETCH_S_MAX`."""
+    loop = asyncio.get_running_loop()
+    ends_at, is_waiting = loop.time() + FETCH_S_MAX, True
+
+    def postpone() -> None:
+        if is_waiting and not timeout.expired():
+            timeout.reschedule(min(loop.time() + CONFIRM_S, ends_at))
+
+    async with asyncio.timeout(CONFIRM_S) as timeout:
+        needs.on_progress.append(postpone)
+        try:
+            yield
+        finally:
+            is_waiting = False
 
 
 class ServerLink:
@@ -146,7 +169,7 @@ class ServerLink:
         answer = None
         with suppress(SvcmeshError):
             try:
-                async with asyncio.timeout(CONFIRM_S):
+                async with exchange_timeout(needs):
                     answer = await self._exchange(needs)
             except (TimeoutError, RpcTimeoutError):
                 self.is_lagging = self._is_alive()
@@ -159,7 +182,7 @@ class ServerLink:
         catalog = self._catalog
         offered = catalog.replica.versions.offer(needs.nodes)
         self._overtake_broadcast(offered)
-        attempts = count()
+        attempts, note_progress = count(), partial(self._note_progress, needs)
         while True:
             # Either datagrams or connections may be blocked.
             by_stream = next(attempts) % 2 == 1
@@ -175,11 +198,38 @@ class ServerLink:
                 on_raised(answer.raised)
             if needs.reads:
                 await self.sync_members()
-            catalog.request_records(self._name, answer.newer, by_stream=by_stream)
-            if await catalog.wait_for_records(answer.newer, answer.writers, BROADCAST_S):
+            if await self._fetch(answer, note_progress, by_stream=by_stream):
                 return answer
             # The leader would raise a repeated claim again.
             needs = replace(needs, claims=[], reads_all=True)
+
+    async def _fetch(
+        self, answer: Confirmation, note_progress: Callable[[], None], *, by_stream: bool
+    ) -> bool:
+        """Fetch the server's newer records, page after page. Return False if one is overdue."""
+        catalog, wait_s = self._catalog, BROADCAST_S
+        has_all = partial(catalog.replica.versions.has, answer.newer, answer.writers)
+
+        def has_advanced() -> bool:
+            return has_all() or catalog.wants(answer.newer) != wanted
+
+        while True:
+            wanted = catalog.wants(answer.newer)
+            catalog.request_records(self._name, answer.newer, by_stream=by_stream)
+            if not await catalog.wait_until(has_advanced, wait_s) or has_all():
+                return has_all()
+            note_progress()
+            # This transport works, so a late page only means that one side is busy.
+            wait_s = CONFIRM_S / 2
+
+    def _note_progress(self, needs: Needs) -> None:
+        """Let the requests of this exchange and of the next keep waiting for a large read."""
+        if needs.reads_all:
+            for postpone in (
+                *needs.on_progress,
+                *(self._next[0].on_progress if self._next else ()),
+            ):
+                postpone()
 
     async def _call(self, offered: tuple[Summary, ...], needs: Needs) -> Confirmation:
         external, *nodes = offered
@@ -190,14 +240,16 @@ class ServerLink:
         return await self._calls.call(self._address, request, timeout_s=CONFIRM_S)
 
     def _overtake_broadcast(self, offered: Iterable[Summary]) -> None:
-        """Send unconfirmed records directly to the server, because the tree batches changes."""
-        replica = self._catalog.replica
-        if replica.broadcast_mode is BroadcastMode.TREE:
-            wants = []
-            for one in offered:
-                after = self._confirmed.get(_key(one)) or replica.versions.base(one)
-                if after < one.through:
-                    wants.append(Want(one.is_external, one.origin, after, None))
+        """Send unconfirmed records directly to the server if the tree or the budget delays them."""
+        replica, now = self._catalog.replica, asyncio.get_running_loop().time()
+        uses_tree = replica.broadcast_mode is BroadcastMode.TREE
+        wants = []
+        for one in offered:
+            after = self._confirmed.get(_key(one)) or replica.versions.base(one)
+            is_late = uses_tree or replica.is_delayed(is_external=one.is_external, now=now)
+            if is_late and after < one.through:
+                wants.append(Want(one.is_external, one.origin, after, None))
+        if wants:
             self._catalog.send_records(self._name, wants, by_stream=False)
 
 

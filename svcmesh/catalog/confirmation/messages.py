@@ -16,6 +16,8 @@ from svcmesh.net.rpc import AllowedCallers, Rpc
 
 CONFIRM_S: Final = 1.0
 """How long a request waits for a server that is not known to be unresponsive."""
+FETCH_S_MAX: Final = 10.0
+"""How long a read may take while the records that it lacks keep arriving."""
 BROADCAST_S: Final = 0.05
 """How long either side waits for records before they are sent again."""
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.confirmation.endpoint import ConfirmationEndpoint, VerifyLeadership
-from svcmesh.catalog.confirmation.link import Needs, Outcome, ServerLink
+from svcmesh.catalog.confirmation.link import Needs, Outcome, ServerLink, exchange_timeout
 from svcmesh.catalog.confirmation.messages import CONFIRM_S, Confirmation, Membership, SaveRecords
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.entries import Origin
@@ -24,7 +24,7 @@ LEADERSHIP_S: Final = 0.2
 
 
 class WriteConfirmation:
-    """No method waits longer than `CONFIRM_S` for an exchange, and a timeout is not an error."""
+    """No method waits longer than `CONFIRM_S` without progress, and a timeout is not an error."""
 
     def __init__(
         self,
@@ -165,7 +165,7 @@ class WriteConfirmation:
     async def _ask_leader(self, needs: Needs) -> Confirmation | None:
         answer = None
         with suppress(TimeoutError):
-            async with asyncio.timeout(CONFIRM_S):
+            async with exchange_timeout(needs):
                 answer = await self._find_leader(needs)
         self._had_leader = answer is not None
         return answer

@@ -10,14 +10,15 @@ Each message has the fields of its class in `messages.py`, with these exceptions
   two fields are inlined in the enclosing array, with a UUID as 16 bytes.
 - Lists of hashes and of bucket numbers are packed into byte strings.
 - An `Entry` is one flat array, with the fields of its key inlined.
-- The last field of a `Page` or `Want`, `head`, is omitted if it is 0.
+- The fields `head` and `delay` are omitted at the end of a `Page` or `Want` if they are not set.
 """
 
 from collections.abc import Callable, Iterable
 from typing import Annotated, Any, ClassVar, Final
 
 import msgpack
-from msgspec import Meta, Struct
+from msgspec import Meta, MsgspecError, Raw, Struct, to_builtins
+from msgspec.msgpack import Decoder
 from msgspec.structs import astuple, replace
 
 from svcmesh.catalog.records import RECORD_BYTES_MAX, NodeId, Number
@@ -31,6 +32,7 @@ from svcmesh.catalog.replica.messages import (
     CatalogMessage,
     Compare,
     Contested,
+    Delay,
     Depth,
     Detour,
     Envelope,
@@ -95,12 +97,14 @@ class _PackedPage(Struct, array_like=True):
     is_full: bool
     entries: list[Any]
     head: Number = 0
+    delay: Delay | None = None
 
 
 class _PackedPages(Struct, array_like=True, tag=6):
     pages: list[_PackedPage]
     is_answer: bool
     pass_on: bool = False
+    is_early: bool = False
 
 
 class _PackedExternalPage(Struct, array_like=True, tag=8):
@@ -142,6 +146,36 @@ class _PackedEnvelope(Struct, array_like=True):
     sender_id: Annotated[NodeId, Meta(min_length=1, max_length=64)]
     wall_ms: Number
     message: _Message
+
+
+class _Outline(Struct, array_like=True, gc=False):
+    """The start of a payload, with only its message type decoded."""
+
+    version: Raw
+    sender: Raw
+    sender_id: Raw
+    wall_ms: Raw
+    tag: int
+    first: Raw
+    second: Raw
+
+
+_OUTLINE: Final = Decoder(_Outline)
+_FALSE: Final = Raw(b"\xc2")
+
+
+def broadcast_sender_untrusted(payload: bytes) -> bytes | None:
+    """Return the encoded sender of a message with unrequested pages, or None for any other payload.
+
+    This is much faster than decoding, and validates nothing.
+    """
+    try:
+        outline = _OUTLINE.decode(memoryview(payload)[1:])
+    except (MsgspecError, RecursionError):
+        return None
+    is_relayed = outline.tag in (Relay.__struct_config__.tag, Detour.__struct_config__.tag)
+    is_direct = outline.tag == Pages.__struct_config__.tag and outline.second == _FALSE
+    return bytes(outline.sender) if is_relayed or is_direct else None
 
 
 def encode_envelope(envelope: Envelope) -> bytes:
@@ -201,7 +235,7 @@ def _message(read: _Message) -> CatalogMessage:
         case _PackedRelay():
             return Relay(read.number, read.attempt, read.depth, _relayed_pages(read.pages))
         case _PackedPages():
-            return Pages(tuple(map(_page, read.pages)), read.is_answer, read.pass_on)
+            return Pages(tuple(map(_page, read.pages)), read.is_answer, read.pass_on, read.is_early)
         case _PackedDetour():
             return Detour(read.to, _relayed_pages(read.pages))
         case _PackedExternalPage():
@@ -226,7 +260,7 @@ def _page(read: _PackedPage) -> Page:
     entries = _decode_entries(read.entries, read.is_external)
     page = Page(
         read.is_external, read.origin, read.base, read.floor, read.after, read.through,
-        read.is_full, entries, read.head,
+        read.is_full, entries, read.head, read.delay,
     )  # fmt: skip
     seqs = [entry.seq for entry in entries]
     if page.after > page.through or (
@@ -283,7 +317,9 @@ def _pack_rows(rows: Iterable[Summary | Want]) -> list[list[Any]]:
 
 def _pack_row(row: Summary | Want | Page) -> list[Any]:
     is_external, origin, *fields = astuple(row)
-    if not isinstance(row, Summary) and not row.head:
+    if isinstance(row, Page) and (delay := fields.pop()) is not None:
+        fields.append(to_builtins(delay))
+    elif not isinstance(row, Summary) and not row.head:
         fields.pop()
     return [is_external, *_pack_origin(origin), *fields]
 

@@ -19,6 +19,8 @@ from collections.abc import Callable, Iterable, Sequence
 from math import inf
 from typing import Final
 
+from msgspec.structs import replace
+
 from gossip.swim.hubs.fanout import RETAINED_S, UPDATES_MAX, Fanout
 from gossip.swim.hubs.topology import Topology
 from svcmesh.catalog.records import NodeId
@@ -135,6 +137,9 @@ class HubRelay:
         # A part of a full transfer is of use only to the agent that requested it.
         if page.is_full:
             return self._announcement(page)
+        if page.delay is not None and not (page.entries and self._fits(page)):
+            # The batch may have large records, which this server had before they were announced.
+            return [replace(page, after=page.through, entries=()), *self._announcement(page)]
         if self._fits(page):
             return [page]
         parts = list(filter(self._fits, pages_for_tree(page, self._config)))

@@ -13,6 +13,10 @@ acknowledges. A peer that still acknowledges other packets is only busy, or has 
 retransmission before it is bypassed, because bypassing multiplies the traffic. If a child stops
 acknowledging, its descendants get the waiting packets at once.
 
+A peer that keeps acknowledging, but cannot keep up, would delay everything behind it. It is
+therefore also bypassed for each packet that is still unacknowledged `SLOW_PEER_S` after it was
+queued. It still gets the packets on their way down, at its own pace.
+
 A child may not know all of its descendants, for example just after a join. Its acknowledgment
 therefore has a checksum of them. If the sender computes a different one, it bypasses the child too.
 
@@ -27,7 +31,7 @@ for them, it neither bypasses nor retransmits, until it receives something.
 All of this is best effort, with bounded queues. Anti-entropy repairs whatever is still missing.
 """
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from heapq import heappop, heappush
 from itertools import count
@@ -54,6 +58,8 @@ BYPASSES_MAX: Final = 3
 SILENT_PEERS_MAX: Final = 8
 """If this many peers time out and no packet arrives, the fault is assumed to be local."""
 
+SLOW_PEER_S: Final = 0.3
+"""Added to two of the shortest round trips. A change can meet a slow peer twice: up and down."""
 ACK_TIMEOUT_MAX_S: Final = 1.0
 ECHO_TIMEOUT_S: Final = 1.0
 ECHO_ROUND_TRIPS: Final = 6
@@ -86,13 +92,16 @@ class _Transfer(Struct):
     is_passed_on: bool = False
     """Whether the peer has acknowledged the packet, and knows its descendants."""
     is_bypassed: bool = False
-    """Whether the peer's children were sent the packet too."""
+    """Whether the peer's children, or on the way up its parent, were sent the packet too."""
+    is_finished: bool = False
     sent_at: list[float] = field(default_factory=list)
     """The time of each attempt."""
 
     @property
     def is_needless(self) -> bool:
-        """Whether a bypassed ancestor of the peer has turned out to pass the packet on itself."""
+        """Whether the packet has taken another way up, or a bypassed ancestor has passed it on."""
+        if self.message.depth is None:
+            return self.is_bypassed
         bypassed = self.bypassed
         return bypassed is not None and (bypassed.is_passed_on or bypassed.is_needless)
 
@@ -143,7 +152,11 @@ class TreeRelay:
         """The packets in flight."""
         self._deadlines: list[tuple[float, _TransferKey]] = []
         """A heap of the transfers' deadlines. The first is never that of a finished transfer."""
+        self._started: deque[tuple[float, list[_Transfer]]] = deque()
+        """When each recent packet was queued, and its transfers. The first is never finished."""
         self._round_trip_s = 0.0
+        self._round_trip_s_min = ACK_TIMEOUT_MAX_S
+        """Unlike the smoothed time, this does not rise because of a slow peer."""
         self._received_at = -inf
         """When the last packet or acknowledgment arrived."""
         self._silent_peers: set[str] = set()
@@ -155,7 +168,7 @@ class TreeRelay:
     def deadline_at(self) -> float:
         """When `handle_timer` is due, or infinity if there is nothing to send or to wait for."""
         ack_at = self._deadlines[0][0] if self._deadlines else inf
-        return min(self._flush_at, ack_at, self._echo_deadline_at)
+        return min(self._flush_at, ack_at, self._echo_deadline_at, self._slow_at)
 
     def submit(self, pages: Sequence[Page], *, now: float) -> None:
         """Queue pages for broadcast, with this agent as their origin in the tree.
@@ -186,6 +199,9 @@ class TreeRelay:
         self._silent_peers.update(one.peer for one in overdue if self._received_at < one.sent_at[0])
         for transfer in overdue:
             self._handle_timeout(transfer, now)
+        while self._slow_at <= now:
+            self._bypass_slow_peers(self._started.popleft()[1], now)
+            self._drop_finished_deadlines()
 
     def handle_relay(self, peer: str, message: Relay, *, now: float) -> None:
         """Acknowledge a packet and pass it on, up or down the tree."""
@@ -213,6 +229,7 @@ class TreeRelay:
             return
         sample_s = now - transfer.sent_at[ack.attempt]
         self._round_trip_s += ROUND_TRIP_WEIGHT * (sample_s - self._round_trip_s)
+        self._round_trip_s_min = min(self._round_trip_s_min, sample_s)
         window = self._windows[peer, transfer.lane]
         window.acknowledged_at, window.is_stalled = now, False
         self._finish(transfer, now)
@@ -320,6 +337,26 @@ class TreeRelay:
             (self._rng.choice(self._peers()),), Detour(transfer.peer, transfer.message.pages)
         )
 
+    # -- slow peers -------------------------------------------------------------------------
+
+    @property
+    def _slow_at(self) -> float:
+        if not self._started:
+            return inf
+        return self._started[0][0] + SLOW_PEER_S + 2 * self._round_trip_s_min
+
+    def _bypass_slow_peers(self, transfers: Sequence[_Transfer], now: float) -> None:
+        late = [one for one in transfers if not (one.is_finished or one.is_needless)]
+        # If most recipients are late, this agent or the burst is the cause, and more traffic harms.
+        if len(late) > max(1, len(transfers) // 2) or self._hears_no_peer:
+            return
+        for transfer in late:
+            if transfer.message.depth is None:
+                transfer.is_bypassed = True
+                self._bypass_parent(transfer.peer, transfer.message.pages, now)
+            else:
+                self._bypass_child(transfer, now)
+
     # -- transmission -----------------------------------------------------------------------
 
     def _record_receipt(self, now: float) -> None:
@@ -341,8 +378,11 @@ class TreeRelay:
     ) -> None:
         message, lane = Relay(next(self._numbers), 0, depth, pages), lane_of(pages, self._config)
         admitted: list[_Transfer] = []
-        for peer in peers:
-            transfer = _Transfer(peer, message, lane, bypassed)
+        transfers = [_Transfer(peer, message, lane, bypassed) for peer in peers]
+        if transfers and bypassed is None:
+            self._started.append((now, transfers))
+        for transfer in transfers:
+            peer = transfer.peer
             window = self._windows.get((peer, lane))
             if window is None:
                 window = self._windows[peer, lane] = SendWindow(lane, bypasses=_levels(bypassed))
@@ -374,6 +414,7 @@ class TreeRelay:
     def _finish(self, transfer: _Transfer, now: float) -> None:
         """Forget a transfer, and send the next packet that waits for its window."""
         del self._transfers[transfer.message.number, transfer.peer]
+        transfer.is_finished = True
         self._drop_finished_deadlines()
         window = self._windows[transfer.peer, transfer.lane]
         while (following := window.release()) is not None and following.is_needless:
@@ -422,8 +463,10 @@ class TreeRelay:
     def _drop_finished_deadlines(self) -> None:
         while self._deadlines and self._deadlines[0][1] not in self._transfers:
             heappop(self._deadlines)
+        while self._started and all(one.is_finished for one in self._started[0][1]):
+            self._started.popleft()
 
 
 def _identity(page: Page) -> int:
     """Return a hash that is equal for all copies of a page."""
-    return hash((page.is_external, page.origin, page.after, page.through))
+    return hash((page.is_external, page.origin, page.after, page.through, page.delay))

@@ -9,12 +9,12 @@ leaves unused. To other agents, it is an ordinary write that the whole record re
 sorts between the two, so both win or lose against the same writes.
 """
 
-from collections import deque
+from collections import OrderedDict
 from collections.abc import Iterable
 
 from svcmesh.catalog.records import CheckRecord
 from svcmesh.catalog.replica.bodies import encode_body
-from svcmesh.catalog.replica.entries import Entry
+from svcmesh.catalog.replica.entries import Entry, RecordKey
 from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.long_outputs import has_long_output, shortened
 from svcmesh.catalog.replica.messages import Page
@@ -24,12 +24,19 @@ class ShortCopies:
     """This agent's writes whose short copies have not been broadcast yet."""
 
     def __init__(self) -> None:
-        self._entries: deque[Entry] = deque()
+        self._entries: OrderedDict[RecordKey, Entry] = OrderedDict()
         """The whole records, in sequence order."""
 
     def add(self, entries: Iterable[Entry]) -> None:
         """Queue new writes. The sequence number before each of them must be unused."""
-        self._entries.extend(filter(has_long_output, entries))
+        for entry in filter(has_long_output, entries):
+            self._entries[entry.key] = entry
+            self._entries.move_to_end(entry.key)
+
+    def shortest(self, entry: Entry) -> Entry:
+        """Return the short copy of a write if one is waiting, and otherwise the write itself."""
+        whole = self._entries.get(entry.key)
+        return _short_copy(whole) if whole is not None and whole.seq == entry.seq else entry
 
     def take_pages(self, log: Log, *, through: int, bytes_max: int) -> list[Page]:
         """Remove the writes up to sequence `through`, and return a page for each one's copy.
@@ -37,8 +44,8 @@ class ShortCopies:
         There is no page for a write that was replaced in `log`, or whose copy exceeds `bytes_max`.
         """
         pages: list[Page] = []
-        while self._entries and self._entries[0].seq <= through:
-            whole = self._entries.popleft()
+        while self._entries and next(iter(self._entries.values())).seq <= through:
+            _, whole = self._entries.popitem(last=False)
             if log.has(whole.seq) and (copy := _short_copy(whole)).size_bytes <= bytes_max:
                 after = copy.seq - 1
                 pages.append(

@@ -148,7 +148,7 @@ def test_new_epoch_republishes_the_live_records_and_numbers_later_writes_after_t
     writer.delete_own(Kind.SERVICE, "a", now=0.0)
     writer.put_db(service("x"))
     writer.sent()
-    writer.start_epoch(7)
+    writer.start_epoch(7, now=0.0)
     writer.put_own(service("d"), now=0.0)
     writer.put_db(service("y"))
     writer.seal_republication()

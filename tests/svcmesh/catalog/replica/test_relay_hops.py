@@ -230,7 +230,10 @@ def test_parent_that_acknowledges_other_packets_gets_one_retransmission_before_i
     agent.receive(page(1), page(2), is_up=True)
     agent.acknowledge(A, 2, knows_descendants=False)
     agent.run(0.4)
-    assert (agent.times(A, 1, "up"), agent.times(ROOT, 1, "up")) == ([0, 0.125], [0.375])
+    assert (agent.times(A, 1, "up"), agent.times(ROOT, 1, "up")) == (
+        [0, 0.125],
+        [relay.SLOW_PEER_S],
+    )
     assert not agent.numbers(B)
 
 
@@ -358,7 +361,8 @@ def test_backlog_bypasses_a_child_after_two_timeouts_and_only_until_it_replies(w
     assert agent.numbers(D) == [1, 1, 1, 2]
 
 
-def test_backlog_does_not_bypass_a_child_that_acknowledges_other_packets():
+def test_brief_backlog_does_not_bypass_a_child_that_acknowledges_other_packets(monkeypatch):
+    monkeypatch.setattr(relay, "SLOW_PEER_S", 2.0)
     agent = Agent(C)
     agent.receive(*(page(number, LARGE_BYTES) for number in range(1, 6)))
     agent.acknowledge(D, 2)
@@ -380,7 +384,8 @@ def test_only_a_small_packet_for_a_direct_child_takes_a_detour_past_a_stalled_wi
     assert detours == expected
 
 
-def test_timeout_grows_with_the_round_trip_time_up_to_a_limit():
+def test_timeout_grows_with_the_round_trip_time_up_to_a_limit(monkeypatch):
+    monkeypatch.setattr(relay, "SLOW_PEER_S", 2.0)
     agent, timeouts_s = Agent(D), []
     for number, round_trip_s in enumerate([0.1, 100.0, 0.0], 1):
         agent.receive(page(number))

@@ -217,7 +217,7 @@ def test_records_are_sent_and_requested_on_demand_only_if_there_are_any():
     agent = Agent()
     agent.call("put_own", service("web"))
     own, unknown = Want(False, OWN, 0, None), Want(False, Origin(NodeId("b"), 1), 0, None)
-    (sent,) = agent.replica.send_records("a", [unknown, own], by_stream=False)
+    (sent,) = agent.replica.send_records("a", [unknown, own], by_stream=False, now=0.0)
     assert [one.origin for one in sent.envelope.message.pages] == [OWN]
     assert agent.replica.request_records("a", (), by_stream=False) == []
     (request,) = agent.replica.request_records("a", (unknown,) * (WANTS_MAX + 1), by_stream=False)
