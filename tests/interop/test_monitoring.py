@@ -27,6 +27,7 @@ SERIES = {
     'consul_raft_leader_dispatchLog_sum{instance="a"}': ("0+60000x90", "0+300x90"),
     'consul_raft_leader_dispatchLog_count{instance="a"}': ("0+300x90", "0+300x90"),
     'consul_catalog_lag_s{instance="a"}': ("30x90", "0x90"),
+    'consul_catalog_at_write_budget{instance="a"}': ("1x90", "0x77 1x3"),
     'consul_runtime_loop_longest_stall{instance="a"}': ("900x90", "5x90"),
     'consul_http_refused_total{instance="a",reason="x"}': ("0+60x90", "7x90"),
     'consul_agent_tls_cert_expiry{instance="a"}': ("0x90", "8640000x90"),
