@@ -136,6 +136,11 @@ class SuspicionTracker:
         has_ring = self._config.ring_pings
         if not case.is_confirmed and suspect.from_node != case.accuser:
             case.is_confirmed = True
+            if suspect.node in self._topology.missing:
+                # The local member has lost its path too. Waiting for its random probe to say so
+                # would leave a small rack with the long timeout for most hosts beyond a partition.
+                own = Suspect(suspect.incarnation, suspect.node, self._own_name)
+                self._deadlines.call_at(now, lambda now: self._handler.handle_suspect(own, now=now))
             # In a pool of three, a confirmation does not shorten the timeout, but it is still news.
             confirms = confirms or (has_ring and not self._restart_grace_s(case.entry.meta))
         members_min = RING_REPORTING_MEMBERS_MIN if has_ring else REPORTING_MEMBERS_MIN

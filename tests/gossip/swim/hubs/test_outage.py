@@ -6,7 +6,7 @@ from gossip.swim.effects import OpenTcpPing
 from gossip.swim.hubs.topology import cause_for
 from gossip.swim.tcp_ping import NO_RESPONSE
 from gossip.wire.messages import Ack, Ping
-from tests.gossip.machines import ME, address, alive
+from tests.gossip.machines import ME, address, alive, suspect
 from tests.gossip.swim.hubs.bench import TAGS, HubBench, recipients
 
 
@@ -52,6 +52,18 @@ def test_recently_open_path_is_judged_ten_seconds_after_the_loss(open_s, blocked
     lose_hub(bench)
     assert not may_suspect_after(bench, 9.5)
     assert may_suspect_after(bench, 1) is expected
+
+
+def test_lost_path_counts_as_a_third_accusation_and_so_gives_the_shortest_timeout():
+    bench = with_blocked_member()
+    for number in 3, 4:
+        bench.receive(alive(number, 1))
+    lose_hub(bench)
+    assert may_suspect_after(bench, 11)
+    for accuser in "m3", "m4":
+        bench.receive(suspect("m2", 2, accuser))
+    bench.run_for(4.5)
+    assert bench.state(2) == "dead"
 
 
 def test_return_of_a_hub_ends_the_outage_and_the_next_one_waits_again():
