@@ -31,7 +31,7 @@ from svcmesh.agent.settings import autopilot_settings
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.cluster_guard import REFUSALS_MAX, REPORT_S
 from svcmesh.cluster.lan.duplicate_ids import Identity, validated
-from svcmesh.cluster.lan.lan import READMISSION_PREFIX, LanPool
+from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.lan.servers import ServerLiveness
 from svcmesh.config import AgentConfig
 from svcmesh.errors import SvcmeshError
@@ -42,6 +42,8 @@ from svcmesh.store.store import ConsistentStore
 
 logger = logging.getLogger("agent.serf")
 
+READMISSION_PREFIX: Final = b"\xffreadmission"
+"""Distinguishes these notices from other direct gossip messages."""
 OUTSIDE: Final = (
     "{0.name} at {0.address} has a new node ID, and stays outside this cluster. Run svcmesh doctor "
     "there, or svcmesh force-leave {0.name} here if the host has moved"
@@ -86,6 +88,8 @@ class Readmission:
         """The sender of the last invitation that was declined, the warning, and the time."""
         self._tasks, self._now = BackgroundTasks(), asyncio.get_running_loop().time
         self._returning: asyncio.Task[None] | None = None
+        lan.handle_payloads(READMISSION_PREFIX, self.handle)
+        lan.listen_for_events(self.handle)
 
     async def close(self) -> None:
         await self._tasks.cancel_all()

@@ -8,8 +8,7 @@ import pytest
 
 from gossip.serf.events import UserPayloadReceived
 from gossip.types import Address, MemberName, Peer
-from svcmesh.agent.readmission import Readmission
-from svcmesh.cluster.lan.lan import READMISSION_PREFIX
+from svcmesh.agent.readmission import READMISSION_PREFIX, Readmission
 from tests import virtual
 
 SENDER = {"node_id": "two", "name": "s2", "address": ["10.0.0.2", 8301]}

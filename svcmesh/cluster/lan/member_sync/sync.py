@@ -21,6 +21,7 @@ from svcmesh.cluster.lan.member_sync.channel import Channel
 from svcmesh.cluster.lan.member_sync.differences import LastingDifferences
 from svcmesh.cluster.lan.member_sync.messages import (
     BATCH_MAX,
+    MEMBER_SYNC_PREFIX,
     Accepted,
     Compare,
     Fetch,
@@ -48,6 +49,7 @@ class MemberSync:
     def __init__(self, config: AgentConfig, lan: LanPool, catalog: Catalog) -> None:
         self._config, self._lan, self._pool, self._catalog = config, lan, lan.pool, catalog
         self.channel = Channel(lan.pool, self._respond)
+        lan.handle_payloads(MEMBER_SYNC_PREFIX, self.channel.receive)
         self._rng = Random()
         self._differences = LastingDifferences()
         self._is_due = asyncio.Event()

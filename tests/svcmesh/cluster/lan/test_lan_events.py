@@ -27,10 +27,8 @@ from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.cluster.lan.duplicate_ids import FILE, PREFIX, Identity
 from svcmesh.cluster.lan.failed_members import FailedMembersSnapshot, pack_failed_members
 from svcmesh.cluster.lan.joining import STILL_SEARCHING
-from svcmesh.cluster.lan.lan import READMISSION_PREFIX
-from svcmesh.cluster.lan.member_sync.messages import MEMBER_SYNC_PREFIX
 from svcmesh.cluster.lan.peers import LAN_FILES
-from tests.svcmesh.cluster.scripted_catalog import records_of
+from tests.svcmesh.cluster.scripted_catalog import payload_from, records_of
 from tests.svcmesh.cluster.scripted_gossip import (
     FAILED,
     LEFT,
@@ -124,25 +122,32 @@ async def test_agents_that_had_failed_before_a_restart_are_failed_in_the_catalog
 
 
 @virtual_time
-@pytest.mark.parametrize(
-    ("event", "receiver"),
-    [
-        (UserPayloadReceived(b"records", ELSEWHERE), "catalog"),
-        (UserPayloadReceived(PREFIX, ELSEWHERE), "duplicate_ids"),
-        (UserPayloadReceived(MEMBER_SYNC_PREFIX, ELSEWHERE), "member_sync"),
-        (UserPayloadReceived(READMISSION_PREFIX, ELSEWHERE), "readmission"),
-        (PeerReplaced(client("a"), ()), "readmission"),
-        (UserEventReceived("deploy", b"", 1), "events"),
-        (QueryReceived(None), "query"),
-    ],
-)
-async def test_each_kind_of_message_has_exactly_one_receiver(event, receiver):
-    agent, spy = await LanAgent().start(), Mock()
-    agent.catalog.receive, agent.events.receive = spy.catalog, spy.events
-    agent.lan.duplicate_ids.receive, agent.lan.on_query = spy.duplicate_ids, spy.query
-    agent.lan.on_member_sync, agent.lan.on_readmission = spy.member_sync, spy.readmission
-    agent.gossip.emit(event)
-    assert [name for name, *_ in spy.method_calls] == [receiver]
+async def test_payload_goes_to_the_handler_of_its_prefix_or_else_to_the_catalog():
+    agent, handled, heard = await LanAgent().start(), [], []
+    agent.gossip.see(client("a"))
+    agent.lan.handle_payloads(b"\xffmine", lambda event: handled.append(event.payload))
+    agent.lan.listen_for_events(heard.append)
+    for payload in b"\xffmine!", PREFIX, payload_from("a", records_of("a")):
+        agent.gossip.emit(UserPayloadReceived(payload, ELSEWHERE))
+    await asyncio.sleep(1)
+    assert (handled, heard) == ([b"\xffmine!"], [])
+    assert "web" in agent.catalog.view.node("a").services
+    assert not any(name.startswith("dropped") for name in agent.catalog.replica.metrics)
+
+
+@virtual_time
+async def test_user_events_and_queries_reach_their_receivers_and_listeners_hear_all_events():
+    agent, user_events, queries, heard = await LanAgent().start(), [], [], []
+    agent.events.receive, agent.lan.on_query = user_events.append, queries.append
+    agent.lan.listen_for_events(heard.append)
+    events = [
+        UserEventReceived("deploy", b"", 1),
+        QueryReceived("query"),
+        PeerReplaced(client("a"), ()),
+    ]
+    for event in events:
+        agent.gossip.emit(event)
+    assert (user_events, queries, heard) == (events[:1], ["query"], events)
 
 
 @virtual_time

@@ -101,7 +101,7 @@ class Agent(LanAgent):
 
     def receive(self, request):
         replies, payload = [], encode(Envelope("s", "id-s", 1, request))
-        self.sync.channel.receive(UserPayloadReceived(payload, PEER.address, replies.append))
+        self.gossip.emit(UserPayloadReceived(payload, PEER.address, replies.append))
         return decode_untrusted(*replies).message
 
     async def run_for(self, seconds):
@@ -247,3 +247,12 @@ async def test_member_list_has_a_version_only_while_gossip_runs():
     assert agent.sync.version is not None
     await agent.pool.leave()
     assert agent.sync.version is None
+
+
+@virtual_time
+async def test_one_request_causes_only_one_early_sync():
+    agent = await Agent().start()
+    await agent.run_for(1)
+    agent.sync.sync_soon()
+    await asyncio.sleep(INTERVAL_S / 2)
+    assert len(agent.requests(Compare)) == 2
