@@ -34,11 +34,13 @@ class SharedAddress:
         candidates = [Peer(*pair) for pair in islice(product(reversed(names), joined), PINGS_MAX)]
         answers = await asyncio.gather(*(self._pool.gossip.ping(*one) for one in candidates))
         for other, has_answered in zip(candidates, answers, strict=True):
-            # A member that has swapped addresses with this agent is listed at its new one by now.
-            if has_answered and self._is_listed_here(other.name):
-                if other != self._other:
-                    logger.warning("%s", self._describe(other))
+            if not has_answered or not self._is_listed_here(other.name):
+                continue
+            # If the two have swapped addresses, the join has moved the entry or made it suspect.
+            if other != self._other and not self._pool.gossip.is_suspect(other.name):
                 self._other = other
+                logger.warning("%s", self._describe(other))
+            if other == self._other:
                 return self._describe(other)
         return None
 

@@ -56,7 +56,7 @@ class NameClaims:
 
         Unless `is_complete`, a holder that is missing from `servers` is taken to be alive, because
         a restarted server may reach another cluster first. `has_unlisted` means that the name also
-        has lost servers that the pool no longer lists. They may be the holder's.
+        has lost servers that the pool no longer lists. They may belong to the holder.
         """
         self._follow_live(name, servers)
         holder, rivals = self._split(name)
@@ -65,12 +65,12 @@ class NameClaims:
             return without_rivals(holder, servers)
         if holder and not members and not is_complete:
             return []
-        match self.unranked(name, servers):
-            case [only]:
-                self.by_name[name] = [only, *rivals]
-                return without_rivals(only, servers)
-            case [_, _, *_]:
-                return []
+        new = self.unranked(name, servers)
+        if len(new) > 1:
+            return []
+        if new:
+            self.by_name[name] = [new[0], *rivals]
+            return without_rivals(new[0], servers)
         if not rivals:
             return without_rivals(holder if members else (), servers)
         if has_unlisted or not all(self.is_rival(name, one.store.lineage) for one in servers):

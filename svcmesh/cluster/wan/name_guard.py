@@ -162,16 +162,18 @@ class NameGuard:
 
     def _save(self) -> None:
         by_name = {name: claims for name, claims in self._claims.by_name.items() if claims}
-        peers = {
-            name: self._unrestored.get(name)
-            or sorted(one for one in self._wan.gossip.peers() if one.name.endswith(f".{name}"))
-            for name in self._claims.contested()
-        }
+        peers = {name: self._peers_of(name) for name in self._claims.contested()}
         yielded = sorted(self._claims.yielded.intersection(chain(*by_name.values())))
         claims = _SavedClaims(by_name, yielded=yielded, peers=peers)
         if claims != self._saved:
             self._saved = claims
             self._disk.save({FILE: msgspec.json.encode(claims)})
+
+    def _peers_of(self, name: str) -> list[Peer]:
+        # JSON cannot hold a member name that is not valid UTF-8.
+        peers = (one for one in self._wan.gossip.peers() if one.name.isprintable())
+        current = sorted(one for one in peers if one.name.endswith(f".{name}"))
+        return self._unrestored.get(name, current)
 
     async def wait_for_reconnects(self, refresh: Callable[[], None]) -> None:
         """After `RECONNECT_S`, stop expecting the saved clusters, and call `refresh`."""

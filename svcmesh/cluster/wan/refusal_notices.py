@@ -1,6 +1,6 @@
 """The notices that a server sends to a WAN pool in which its datacenter's name is in use.
 
-The server refuses that pool before it has sent its member list, so the pool would not know of it.
+The server refuses that pool before it has sent its member list, so only a notice reveals it.
 """
 
 from collections.abc import Sequence

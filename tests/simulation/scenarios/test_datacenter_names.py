@@ -157,9 +157,13 @@ def test_rival_gets_the_name_by_force_leave_and_not_by_an_outage(cluster, rival)
     elif rival == "admitted":
         new_site(cluster, "s7 s8", t1)
     else:
-        s7 = refused_site(cluster, t1)
-        s7.settings["node_name"] = "s1"
-        s7.restart()
+        settings = {"retry_join": ["s7.test"], "retry_join_wan": [t1.ip], "bootstrap_expect": 2}
+        s7, s8 = cluster.add("s7 s8", **settings)
+        s7.settings |= {"node_name": "s1", "services": [{"name": "web", "port": 81}]}
+        s8.settings |= {"ports": {"serf_wan": -1}, "retry_join_wan": []}
+        s7.start()
+        s8.start()
+        cluster.advance(20)
 
     s1.power_off()
     assert_name_is_withheld(cluster, t1)

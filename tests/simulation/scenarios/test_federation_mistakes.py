@@ -155,7 +155,7 @@ MISTAKES = {
     ),
     "same name": Mistake(
         "both have the datacenter name dc1",
-        "Set datacenter",
+        "set datacenter",
         make=lambda sites: sites.set(datacenter="dc1"),
         repair=Sites.restart,
     ),

@@ -129,6 +129,30 @@ def test_new_host_joins_at_the_address_of_a_dead_host_that_has_not_failed_yet(cl
     assert "Another member now has its address" in str(s1.get("agent/doctor"))
 
 
+def test_servers_that_swap_addresses_report_no_conflict(cluster):
+    s1, s2, s3, t1 = cluster.start("s1 s2 s3 t1")
+    first, second = s2.ip, s3.ip
+    s2.power_off()
+    s3.power_off()
+    for node, ip in (s2, "10.1.0.99"), (s3, first), (s2, second):
+        node.change_address(ip)
+    s2.start()
+    s3.start()
+    for target in s1.ip, s2.ip, f"{t1.ip}?wan=1", f"{s2.ip}?wan=1":
+        s3.put(f"agent/join/{target}")
+    cluster.wait_until(lambda: t1.http("PUT", "kv/color?dc=dc1", "green").status == 200)
+    assert not any("both advertise" in line for line in cluster.log.lines)
+
+
+def test_datacenters_may_have_the_same_private_address(cluster):
+    s1, t1 = nodes = cluster.add("s1 t1", advertise_addr="172.17.0.2", retry_join=[])
+    for node in nodes:
+        node.settings["advertise_addr_wan"] = node.ip
+        node.start()
+    t1.put(f"agent/join/{s1.ip}?wan=1")
+    cluster.wait_until(lambda: s1.dns("consul.service.dc2") == ("NOERROR", [8300]))
+
+
 def test_agents_share_an_ip_address_on_different_ports(cluster):
     c1, c2 = nodes = cluster.add("c1 c2", advertise_addr="172.17.0.2", retry_join=[])
     c2.settings["ports"] = {"serf_lan": 9301}
@@ -179,7 +203,7 @@ def test_server_reports_a_copy_after_the_original_has_left(cluster):
     assert "duplicate-of" not in str(s1.get("agent/doctor"))
 
 
-def test_renamed_only_server_without_its_node_id_is_told_to_restore_it(cluster):
+def test_doctor_advises_restoring_the_node_id_of_a_renamed_single_server(cluster):
     [s1] = cluster.start("s1")
     s1.stop()
     file = s1.data_dir / "node-id"

@@ -1,17 +1,20 @@
 """Which WAN pools a new cluster refuses, and which servers are excluded from requests."""
 
+import asyncio
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
+import msgspec
 import pytest
 
 from gossip.serf.events import MemberStatus
 from gossip.types import Address
 from svcmesh.cluster.lan.tags import STORE_TAG, wan_tags
 from svcmesh.cluster.wan.name_guard import NameGuard
-from svcmesh.cluster.wan.refusal_notices import REFUSAL_NOTICE
+from svcmesh.cluster.wan.refusal_notices import REFUSAL_NOTICE, Claimant
 from svcmesh.cluster.wan.topology import wan_servers
 from tests.svcmesh.cluster.lan.test_lan import member
+from tests.svcmesh.dns.test_startup import virtual_time
 
 
 def server(number, cluster, datacenter="dc1", **fields):
@@ -24,10 +27,11 @@ def listed(*members):
     return wan_servers(members, lambda _: None, here=None)
 
 
-def guard_of(cluster="a", *, lan=(), wan=(), is_dev=False):
+def guard_of(cluster="a", *, lan=(), wan=(), is_dev=False, answers=True):
     local, disk = server(1, cluster), Mock(**{"data_dir.load.return_value": None})
     config = Mock(datacenter="dc1", dev=is_dev)
-    guard = NameGuard(config, disk, Mock(servers=lan), Mock(gossip=Mock(local=local)))
+    pool = Mock(gossip=Mock(local=local, peers=list), answers_pings=AsyncMock(return_value=answers))
+    guard = NameGuard(config, disk, Mock(servers=lan), pool)
     guard.update(listed(local, *wan))
     return guard
 
@@ -71,6 +75,22 @@ def test_rivals_and_ambiguous_clusters_are_excluded_except_by_a_development_agen
     others = [RIVAL, server(3, "c", "dc2"), server(4, "d", "dc2"), server(5, "e", "dc3")]
     assert guard_of(wan=others).excluded == {"s2.dc1", "s3.dc2", "s4.dc2"}
     assert guard_of(wan=others, is_dev=True).excluded == set()
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("answers", "host", "is_rival"),
+    [(True, "10.0.0.4", True), (False, "10.0.0.4", False), (True, "10.0.0.3", False)],
+)
+async def test_refused_cluster_is_a_rival_only_if_the_holder_itself_answers(
+    answers, host, is_rival
+):
+    guard = guard_of(wan=[server(3, "c", "dc2")], answers=answers)
+    notice = msgspec.json.encode(Claimant("dc2", ("d",), ((host, 8300),)))
+    guard.handle_notice_untrusted(REFUSAL_NOTICE + notice, Address(host, 8302))
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(guard.run(lambda: None), 1)
+    assert guard.contested() == ({"dc2": [("c",), ("d",)]} if is_rival else {})
 
 
 def test_cluster_that_has_left_does_not_keep_its_name():
