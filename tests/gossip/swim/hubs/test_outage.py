@@ -62,7 +62,9 @@ def test_lost_path_counts_as_a_third_accusation_and_so_gives_the_shortest_timeou
     assert may_suspect_after(bench, 11)
     for accuser in "m3", "m4":
         bench.receive(suspect("m2", 2, accuser))
-    bench.run_for(4.5)
+    bench.run_for(2)
+    bench.receive(alive(3, 1))  # A member that receives nothing would wait longer.
+    bench.run_for(2.5)
     assert bench.state(2) == "dead"
 
 
