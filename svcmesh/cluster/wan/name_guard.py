@@ -79,7 +79,7 @@ class NameGuard:
         self._saved: _SavedClaims = disk.data_dir.load(FILE, decode) or _SavedClaims(yielded=[])
         self._claims = NameClaims(self._saved.by_name, self._saved.yielded or self._saved.reaped)
         self._names_at_start = set(self._saved.by_name)
-        self._unrestored = dict(self._saved.peers)
+        self._unrestored: dict[str, list[Peer]] = dict(self._saved.peers)
         """The saved peers of the names for which this run has not met a live server yet."""
         self._unchecked: BoundedDict[Claimant, None] = BoundedDict(UNCHECKED_MAX)
         """The clusters outside the member list that are rivals if their name's holder responds."""

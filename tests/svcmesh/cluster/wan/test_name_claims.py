@@ -91,6 +91,22 @@ def test_cluster_that_answered_before_the_upgrade_answers_until_the_holder_retur
     assert [resolve(claims, words) for words in ("a B", "A B", "a B")] == ["B", "A", "a"]
 
 
+def test_cluster_that_answered_before_the_upgrade_keeps_the_name_after_a_force_leave():
+    claims = NameClaims({"dc1": [("a",), ("b",)]}, yielded=[("a",)])
+    claims.release("dc1", ("a",), [server("B")])
+    assert resolve(claims, "A B") == "B"
+
+
+def test_stopped_rival_does_not_inherit_the_name():
+    claims = NameClaims({"dc1": [("a",), ("stopped",), ("b",)]})
+    claims.release("dc1", ("a",), [server("B")])
+    assert claims.by_name["dc1"] == [("b",)]
+
+
+def test_restarted_server_does_not_delay_a_new_name():
+    assert resolve(NameClaims({}), "A", is_complete=False) == "A"
+
+
 def test_claims_are_distinct_and_bounded():
     claims = NameClaims({"dc1": [("a",)]})
     rivals = [(str(number),) for number in range(CLAIMS_MAX)]
