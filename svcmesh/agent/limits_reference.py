@@ -15,6 +15,7 @@ from gossip.serf import message_handler
 from gossip.serf.removals import REMOVALS_MAX
 from gossip.swim import relayed_pings
 from gossip.swim.hubs import fanout
+from gossip.swim.hubs.outage import CRASH_WAIT_S, ESTABLISHED_S
 from gossip.swim.hubs.topology import DEPENDENTS_MAX
 from gossip.wire.limits import EVENTS_PER_SLOT_MAX, STREAMS_MAX
 from svcmesh.api.common.forwarding import ANSWER_BYTES_MAX
@@ -242,13 +243,18 @@ Beyond a limit, `doctor` on the server reports it, and `consul_serf_relay_overlo
 
 | Item | Limit | If exceeded |
 | --- | --- | --- |
-| Clients that depend on the servers | {DEPENDENTS_MAX} | the last ones by name miss changes |
+| Clients that depend on the servers | {DEPENDENTS_MAX} | the last ones by name use only \
+direct paths, and miss changes if they have none |
 | Pings for other agents, per server | {relayed_pings.RELAYED_PINGS_PER_S} a second, after a burst \
 of {relayed_pings.RELAYED_PINGS_BURST:,} | ignored |
 | Responses to clients' keyring operations, per server | {message_handler.RELAYS_PER_S:,} a \
 second, after a burst of {message_handler.RELAYS_BURST:,} | dropped |
 | Datagrams to those clients, per server | {fanout.PACKETS_PER_S:,} a second each for membership \
 and the catalog | delayed; after {fanout.RETAINED_S:.0f} s, left to anti-entropy |
+
+A firewall is established after {ESTABLISHED_S:.0f} seconds, so a slower partition can be taken for
+one. If all servers fail unannounced before then, for over {CRASH_WAIT_S:.0f} seconds, clients
+[treat the firewall as a partition](../discovery/membership.md#when-no-server-is-reachable).
 
 ## Files and standard input
 
