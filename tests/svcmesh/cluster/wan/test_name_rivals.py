@@ -1,0 +1,103 @@
+"""How a running `NameGuard` treats a second cluster with a remote datacenter's name."""
+
+import asyncio
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from svcmesh.cluster.wan.name_guard import RECONNECT_S, RETRY_S, NameGuard
+from tests.svcmesh.cluster.scripted_gossip import FAILED, LanAgent
+from tests.svcmesh.cluster.wan.test_name_guard import listed, server
+from tests.virtual import in_virtual_time
+
+HOLDER, SECOND = server(3, "c", "dc2"), server(4, "d", "dc2")
+FAILED_HOLDER = replace(HOLDER, status=FAILED)
+
+
+class Server(LanAgent):
+    """A server of dc1 that has met `HOLDER`. Its one pool also stands in for the WAN pool."""
+
+    async def start(self, *, holder_answers=True):
+        await super().start()
+        rtt_s = 0.01 if holder_answers else None
+        self.gossip.diagnose.return_value = SimpleNamespace(udp_rtt_s=rtt_s, tcp_rtt_s=rtt_s)
+        self.tasks = []
+        self.restart_guard()
+        await self.see(HOLDER, for_s=RECONNECT_S + 1)
+        return self
+
+    def restart_guard(self):
+        for task in self.tasks:
+            task.cancel()
+        self.guard = guard = NameGuard(self.config, self.disk, self.lan, self.pool)
+        work = guard.run(self._refresh), guard.wait_for_reconnects(self._refresh)
+        self.tasks = list(map(asyncio.create_task, work))
+
+    async def see(self, *members, for_s=1):
+        """Make `members` the servers of dc2, and let time pass."""
+        self.members = members
+        self.gossip.table = {one.name: one for one in (self.gossip.local, *members)}
+        self.gossip.add_known_peers((one.name, one.address) for one in members)
+        self._refresh()
+        await asyncio.sleep(for_s)
+
+    def _refresh(self):
+        self.guard.update(listed(*self.members))
+
+
+@in_virtual_time
+async def test_conflict_is_logged_once_and_names_the_cluster_in_use(caplog):
+    agent = await Server().start()
+    await agent.see(HOLDER, SECOND, for_s=3 * RETRY_S)
+    assert caplog.text.count("this server uses the one at 10.0.0.3") == 1
+    await agent.see(HOLDER)
+    assert agent.guard.conflicts() == {}
+
+
+@in_virtual_time
+@pytest.mark.parametrize("holder_answers", [False, True])
+async def test_failed_holder_is_replaced_unless_it_answered_beside_the_other(holder_answers):
+    agent = await Server().start(holder_answers=holder_answers)
+    await agent.see(HOLDER, SECOND)
+    await agent.see(FAILED_HOLDER, SECOND)
+    assert (SECOND.name in agent.guard.excluded) is holder_answers
+    advice = agent.guard.conflicts().get("dc2", "")
+    assert advice.endswith("`svcmesh force-leave -wan s3.dc2`") is holder_answers
+
+
+@in_virtual_time
+async def test_restarted_server_waits_for_the_holder_before_it_uses_another_cluster():
+    agent = await Server().start()
+    agent.restart_guard()
+    await agent.see(SECOND, for_s=RECONNECT_S - 1)
+    assert agent.guard.excluded == {SECOND.name}
+    await asyncio.sleep(2)
+    assert agent.guard.excluded == set()
+
+
+@in_virtual_time
+@pytest.mark.parametrize("has_restarted", [False, True])
+async def test_rival_gets_the_name_of_a_reaped_holder_only_after_a_force_leave(has_restarted):
+    agent = await Server().start()
+    await agent.see(HOLDER, SECOND)
+    if has_restarted:
+        agent.gossip.dialed.clear()
+        agent.restart_guard()
+    await agent.see(SECOND, for_s=2 * RECONNECT_S)
+    assert agent.guard.excluded == {SECOND.name}
+    agent.pool.force_leave(HOLDER.name, prune=False)
+    await asyncio.sleep(RETRY_S + 1)
+    assert agent.guard.excluded == set()
+
+
+@in_virtual_time
+@pytest.mark.parametrize("holder_answers", [False, True])
+async def test_clone_of_a_running_cluster_cannot_take_a_failed_servers_name(holder_answers):
+    agent = await Server().start(holder_answers=holder_answers)
+    clone = replace(SECOND, name=HOLDER.name)
+    agent.guard.admit_member(clone)
+    await asyncio.sleep(1)
+    await agent.see(FAILED_HOLDER)
+    assert bool(agent.guard.admit_member(clone)) is holder_answers
+    assert [agent.guard.admit_member(one) for one in (HOLDER, SECOND)] == [None, None]
