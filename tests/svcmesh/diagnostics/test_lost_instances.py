@@ -33,6 +33,7 @@ CHANGES = {
     "drains": (None, CheckRecord(NODE_MAINTENANCE, "", "critical")),
     "demoted": (PRIMARY, REPLICA),
     "promoted": (REPLICA, PRIMARY),
+    "relabeled": (REPLICA, replace(REPLICA, tags=("standby", "new"))),
     "removed": (PRIMARY, None),
     "replica-removed": (REPLICA, None),
 }
@@ -68,7 +69,7 @@ def diagnose(criteria, events, authorizer=EVERYTHING, name="main.query"):
 
     scenario()
     named = [one for one in problems if one.name]
-    (outage,) = (one for one in named if one.severity is Severity.OUTAGE)
+    (outage,) = (one for one in named if one.severity in (Severity.OUTAGE, Severity.WITHDRAWN))
     return headline(named), outage
 
 
@@ -77,6 +78,11 @@ def diagnose(criteria, events, authorizer=EVERYTHING, name="main.query"):
     [
         (TAG, "b fails 1, a fails 50", "a failed a health check", "a"),
         (TAG, "a fails 50, b replica-removed 60", "a failed a health check", "a"),
+        (TAG, "a fails 50, b relabeled 60", "a failed a health check", "a"),
+        (TAG, "a fails 50, a demoted 60, a promoted 61", "a failed a health check", "a"),
+        (TAG, "b promoted 1, b fails 2, a fails 50", "2 health checks failed", "b"),
+        ({"tags": ("!standby",)}, "a fails 1, a removed 50", "pg on a was deregistered", "a"),
+        ({"tags": ("!standby",)}, "a fails 50, b relabeled 60", "a failed a health check", "a"),
         (TAG, "a demoted 50, b fails 51", "a lost the tag Primary", "a"),
         (TAG, "a demoted 50, a fails 51", "a failed a health check", "aa"),
         (TAG, "a demoted 50, a fails 90", "a lost the tag Primary", "a"),
@@ -129,3 +135,17 @@ def test_tag_and_routing_policy_are_explained_like_a_query(name):
     summary, outage = diagnose({}, "a fails 50, b fails 60", name=f"{name}.service")
     assert summary == f"{name} is down: a failed a health check"
     assert (outage.since_utc, outage.under) == (50, None)
+
+
+def test_token_that_can_read_the_query_sees_its_name():
+    token = Authorizer(rules("service:r:pg node:r:* query:r:main"))
+    assert diagnose(TAG, "a fails 50", token)[0].startswith("main.query is down")
+
+
+@pytest.mark.parametrize(
+    ("tag", "events"),
+    [("standby", "b promoted 1, c promoted 2"), ("primary", "a drains 1, a demoted 50")],
+)
+def test_tag_that_is_lost_without_its_check_or_in_maintenance_is_withdrawn(tag, events):
+    _, problem = diagnose({}, events, name=f"{tag}.pg.service")
+    assert problem.severity is Severity.WITHDRAWN
