@@ -24,6 +24,8 @@ WAIT_S_MAX: Final = 2.0
 QUEUED_BYTES_MAX: Final = 8 * 1024 * 1024
 """Broadcasts beyond either limit are dropped."""
 MESSAGE_OVERHEAD_BYTES: Final = 256
+TINY_BYTES_MAX: Final = 72
+"""Most messages are acknowledgments of at most this size, which are not worth timing."""
 PAGE_S: Final = 0.06
 """The time that applying one fetched page should take."""
 PAGE_BYTES_MIN: Final = 3072
@@ -68,6 +70,9 @@ class Inbox:
         return self._overloads.length_s(now=self._loop.time()) >= LAGGING_S
 
     def receive(self, payload: bytes, source: Address, reply: Reply | None) -> None:
+        if len(payload) <= TINY_BYTES_MAX:
+            self._handle(payload, source, reply)
+            return
         now = self._loop.time()
         is_busy = self._queues or self._busy_s - (now - self._worked_at) >= SLICE_S
         sender = broadcast_sender_untrusted(payload) if is_busy and reply is None else None

@@ -219,6 +219,7 @@ class ServerLink:
             if not await catalog.wait_until(has_advanced, wait_s) or has_all():
                 return has_all()
             note_progress()
+            catalog.replica.reserve_records(wanted, now=asyncio.get_running_loop().time())
             # This transport works, so a late page only means that one side is busy.
             wait_s = CONFIRM_S / 2
 

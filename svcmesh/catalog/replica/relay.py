@@ -153,7 +153,7 @@ class TreeRelay:
         self._deadlines: list[tuple[float, _TransferKey]] = []
         """A heap of the transfers' deadlines. The first is never that of a finished transfer."""
         self._started: deque[tuple[float, list[_Transfer]]] = deque()
-        """When each recent packet was queued, and its transfers. The first is never finished."""
+        """When each recent packet was queued, and its transfers."""
         self._round_trip_s = 0.0
         self._round_trip_s_min = ACK_TIMEOUT_MAX_S
         """Unlike the smoothed time, this does not rise because of a slow peer."""
@@ -201,7 +201,6 @@ class TreeRelay:
             self._handle_timeout(transfer, now)
         while self._slow_at <= now:
             self._bypass_slow_peers(self._started.popleft()[1], now)
-            self._drop_finished_deadlines()
 
     def handle_relay(self, peer: str, message: Relay, *, now: float) -> None:
         """Acknowledge a packet and pass it on, up or down the tree."""
@@ -463,8 +462,8 @@ class TreeRelay:
     def _drop_finished_deadlines(self) -> None:
         while self._deadlines and self._deadlines[0][1] not in self._transfers:
             heappop(self._deadlines)
-        while self._started and all(one.is_finished for one in self._started[0][1]):
-            self._started.popleft()
+        if not self._transfers:
+            self._started.clear()
 
 
 def _identity(page: Page) -> int:

@@ -14,7 +14,7 @@ PAGE_BYTES = 49_152
 
 
 def payload(message, sender="writer"):
-    return encode_envelope(Envelope(sender, sender, 0, message))
+    return encode_envelope(Envelope(sender.ljust(inbox.TINY_BYTES_MAX), sender, 0, message))
 
 
 BROADCAST = payload(Pages((), is_answer=False))
@@ -84,7 +84,9 @@ async def test_flood_is_dropped_and_reported_but_does_not_hold_up_another_sender
 
 @in_virtual_time
 async def test_queue_is_bounded_and_is_discarded_on_close(monkeypatch):
-    monkeypatch.setattr(inbox, "QUEUED_BYTES_MAX", 3 * inbox.MESSAGE_OVERHEAD_BYTES)
+    monkeypatch.setattr(
+        inbox, "QUEUED_BYTES_MAX", 3 * (inbox.MESSAGE_OVERHEAD_BYTES + len(BROADCAST))
+    )
     agent = Agent(0.01)
     for dropped in 6, 12:
         await asyncio.sleep(1)
