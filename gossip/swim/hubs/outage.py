@@ -45,7 +45,7 @@ class _Outage(Struct):
 class OutageTracker:
     """Maintains `Topology.are_hubs_silent` and `Topology.missing` on a member that is not a hub.
 
-    It calls `on_roles_changed(now)` when the hubs fall silent or are heard again.
+    It calls `on_roles_changed(now)` when the hubs' pings stop or resume.
     """
 
     def __init__(

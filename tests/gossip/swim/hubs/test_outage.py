@@ -1,4 +1,4 @@
-"""Which members one member may suspect after it has lost its hub, m1."""
+"""The members that the local member may suspect after it has lost its hub, m1."""
 
 import pytest
 
@@ -47,7 +47,7 @@ def may_suspect_after(bench, duration_s):
 @pytest.mark.parametrize(
     ("open_s", "blocked_s", "expected"), [(10, 84, True), (10, 86, False), (9, 3, False)]
 )
-def test_recently_open_path_is_judged_ten_seconds_after_the_loss(open_s, blocked_s, expected):
+def test_recently_reachable_member_may_be_suspected_after_ten_seconds(open_s, blocked_s, expected):
     bench = with_blocked_member(open_s=open_s, blocked_s=blocked_s)
     lose_hub(bench)
     assert not may_suspect_after(bench, 9.5)
@@ -85,7 +85,7 @@ def test_announced_stop_never_makes_a_new_firewall_a_partition(how):
     assert not may_suspect_after(bench, 120)
 
 
-def test_neighbor_that_falls_silent_just_before_an_announced_stop_is_judged_late():
+def test_neighbor_that_falls_silent_just_before_an_announced_stop_is_suspected_late():
     bench = started("o Hd")
     bench.answer(bench.receive(Ack(0), address(2)))
     block_m2(bench)
@@ -172,3 +172,69 @@ def test_dependent_keeps_its_role_until_its_blocked_path_also_passes_tcp():
     bench.tcp_failures.clear()
     bench.run_for(10)
     assert None in bench.causes()
+
+
+@pytest.mark.parametrize("history", ["never reached", "restarted"])
+def test_member_that_started_behind_a_firewall_is_not_suspected(history):
+    bench = started("o Ho")
+    bench.run_for(10)
+    block_m2(bench)
+    if history == "restarted":
+        bench.put(2, "left")
+        bench.run_for(90)
+        bench.receive(alive(2, 2))
+    else:
+        bench.entry(2).tcp_reached = False
+    bench.receive(alive(2, 3, tags=TAGS["d"]))
+    lose_hub(bench)
+    assert not may_suspect_after(bench, 20)
+
+
+def test_changes_of_roles_during_an_outage_do_not_prolong_the_wait():
+    bench = with_blocked_member()
+    lose_hub(bench)
+    for incarnation in range(1, 23):
+        bench.receive(alive(3, incarnation, tags=TAGS["di"[incarnation % 2]]))
+        bench.run_for(0.5)
+    assert bench.topology.may_suspect("m2")
+
+
+@pytest.mark.parametrize("hub_answers", [False, True])
+def test_new_dependent_counts_from_the_hubs_silence_but_waits_for_their_failure(hub_answers):
+    bench = started("o Ho")
+    bench.run_for(10)
+    block_m2(bench)
+    bench.set_role(0, "2")
+    bench.notice_roles()
+    bench.run_for(2)
+    assert bench.topology.has_hub
+    assert not may_suspect_after(bench, 20)
+    bench.receive(Ping(1, ME, address(2).packed, address(2).port, "m2"), address(2))
+    if hub_answers:
+        bench.receive(Ack(0), address(1))
+    lose_hub(bench)
+    assert may_suspect_after(bench, 1) is not hub_answers
+
+
+def test_path_to_a_successor_beyond_the_limit_is_used_until_its_check_fails(monkeypatch):
+    monkeypatch.setattr("gossip.swim.hubs.topology.DEPENDENTS_MAX", 0)
+    bench = started("o Hd")
+    assert may_suspect_after(bench, 2)
+    block_m2(bench)
+    assert not may_suspect_after(bench, 21)
+    bench.receive(Ack(0), address(2))
+    assert not may_suspect_after(bench, 0)
+
+
+@pytest.mark.parametrize("follower", ["TCP ack", "suspicion"])
+def test_udp_ack_does_not_expire_after_a_tcp_ack_or_during_a_suspicion(follower):
+    bench = with_blocked_member(open_s=0)
+    lose_hub(bench, "left")
+    bench.receive(Ack(0), address(2))
+    if follower == "TCP ack":
+        bench.tcp_failures.clear()
+    bench.run_for(19)
+    block_m2(bench)
+    if follower == "suspicion":
+        bench.put(2, "suspect")
+    assert may_suspect_after(bench, 3)
