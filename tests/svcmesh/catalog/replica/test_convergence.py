@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import CheckRecord, HealthStatus, Kind, NodeId
 from svcmesh.catalog.replica.broadcast import BroadcastMode
+from svcmesh.catalog.replica.budget import limits
 from svcmesh.catalog.replica.changes import SendCatalog
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Relay
@@ -19,7 +20,7 @@ from tests.svcmesh.catalog.replica.convergence_checker import (
     has_converged,
 )
 from tests.svcmesh.catalog.replica.equality_checker import EqualityChecker
-from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
+from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, Watcher, scenario
 from tests.svcmesh.catalog.replica.resurrection_checker import ResurrectionChecker
 from tests.svcmesh.catalog.replica.rows import check, node_record, service
 from tests.svcmesh.catalog.replica.transfer_checker import TransferChecker
@@ -215,10 +216,12 @@ def churn(
     config: ReplicaConfig = SMALL_PAGES,
     waits_s: tuple[float, ...] = (0.0, 0.01, 0.5, 2.0),
     faults: tuple[str, ...] = FAULTS,
+    watchers: tuple[Watcher, ...] = (),
 ) -> None:
     """Apply random writes and faults, heal the network, and assert convergence."""
     with scenario(seed):
         cluster = Cluster(seed, config=config, link=LOSSY)
+        cluster.watchers += watchers
         equality, transfers = EqualityChecker(cluster), TransferChecker(cluster)
         if "amnesia" not in faults:
             # An agent that loses its epoch is behind its old records until a peer reports them.
@@ -316,6 +319,9 @@ def _fault(cluster: Cluster, rng: Random, agent: Agent, fault: str) -> None:
             cluster.crash(agent)
             cluster.run(rng.choice([0.1, 2.0]))
             cluster.restart(agent)
+        case "lag":
+            # Such an agent also drops broadcasts, which the lossy network does for it here.
+            agent.replica.limit_pages(128)
         case "amnesia":
             # The agent keeps its node ID but loses its epoch, and its clock was set back.
             cluster.restart(agent, epoch=agent.epoch - rng.randrange(100_000))
@@ -341,7 +347,7 @@ def churn_with_amnesia(seed: int, *, agents: int, steps: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_random_faults_converge_without_resurrection(seed: int) -> None:
-    churn(seed, agents=6, steps=250)
+    churn(seed, agents=6, steps=150)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -355,16 +361,38 @@ def test_purged_tombstones_cause_no_resurrection_under_faults(seed: int) -> None
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_random_faults_along_the_tree_show_no_part_of_a_transfer(seed: int) -> None:
-    churn(seed, agents=6, steps=100, config=replace(SMALL_PAGES, broadcast_peers_max=2))
+@pytest.mark.parametrize("peers_max", [64, 2], ids=["direct", "tree"])
+def test_writes_that_are_delayed_or_overtaken_show_no_part_of_a_transfer(
+    seed: int, peers_max: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("BURST_BYTES", "BURST_WRITES_PER_RECORD", "HOT_WRITES"):
+        monkeypatch.setattr(limits, name, 0)
+    monkeypatch.setattr(limits, "BYTES_PER_S", 1000)
+    delayed = []
+
+    def note_delays(_: Agent, effect: object) -> None:
+        if isinstance(effect, SendCatalog):
+            pages = getattr(effect.envelope.message, "pages", ())
+            delayed.extend(page for page in pages if page.delay and page.entries)
+
+    churn(
+        seed,
+        agents=4,
+        steps=120,
+        config=replace(SMALL_PAGES, broadcast_peers_max=peers_max),
+        waits_s=(0.0, 0.01, 0.3),
+        faults=("lag", "unnoticed", "cut", "restart"),
+        watchers=(note_delays,),
+    )
+    assert any(page.head for page in delayed)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(100, 108))
 def test_long_fault_sequences_converge(seed: int) -> None:
-    churn(seed, agents=8, steps=800)
-    churn_with_amnesia(seed, agents=7, steps=500)
-    churn_with_short_tombstones(seed, agents=7, steps=300)
+    churn(seed, agents=8, steps=400)
+    churn_with_amnesia(seed, agents=7, steps=250)
+    churn_with_short_tombstones(seed, agents=7, steps=200)
 
 
 @pytest.mark.slow

@@ -167,3 +167,17 @@ def test_waiting_entries_are_limited(gap):
         seq = 2 + number * (1 + gap)
         waiting = waiting.with_page(page(seq - 1, seq, f"{name}{seq}"), entries_max=3)
         assert 0 < sum(len(one.entries) for one in waiting.pages) <= 3
+
+
+def test_applied_pages_are_released_and_those_behind_a_second_gap_survive_a_merge():
+    last = 2 * PAGES_MAX
+    copy = Copy(*(page(seq - 1, seq, f"a{seq}") for seq in (2, *range(4, last + 1))))
+    copy.apply(page(0, 1, "b1"), page(2, 3, "c3"))
+    assert (copy.version, copy.store.log(NODE).waiting.pages) == ((1, last), ())
+
+
+def test_waiting_page_does_not_bring_back_an_entry_that_was_purged():
+    copy = Copy(page(0, 2, "a1 -b2"))
+    copy.store.forget_deletes(before=lambda _: 1.0)
+    copy.apply(replace(page(0, 4, "a1 -b2 c4"), head=9))
+    assert [entry.seq for entry in copy.store.log(NODE).entries()] == [1]
