@@ -50,6 +50,7 @@ class ScriptedGossip:
         self.table = {name: Member(name, advertise, tags, ALIVE, 1, bytes(6))}
         self.dialed = dict(known_peers)
         self.topology = Topology(name)
+        self.is_merging = False
         self.reconciler = SimpleNamespace(removals=Removals(), is_in_use=False)
 
     def __getattr__(self, name):

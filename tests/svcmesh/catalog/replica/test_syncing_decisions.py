@@ -459,3 +459,14 @@ def test_agent_that_starts_as_an_established_member_is_complete_and_in_contact()
     agent.adopt()
     assert not agent.note_contact(now=1.0)
     assert agent.stage is Stage.COMPLETE
+
+
+@pytest.mark.parametrize("stage", SYNCING_STAGES)
+@pytest.mark.parametrize("phase", [READY, STARTING])
+def test_only_a_first_sync_waits_while_a_member_list_is_being_merged(stage, phase):
+    agent = agent_in(stage)
+    agent.is_merging_members = lambda: True
+    agent.note_phase("a", phase)
+    assert agent.agree("abc", phase).time_out().is_ready is (stage is Stage.RESYNCING)
+    agent.is_merging_members = lambda: False
+    assert agent.agree("abc", phase).is_ready
