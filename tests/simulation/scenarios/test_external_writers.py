@@ -14,7 +14,7 @@ def writers(monkeypatch):
 
     def record_write(store, origin, *args, **kwargs):
         origins.add(origin)
-        write(store, origin, *args, **kwargs)
+        return write(store, origin, *args, **kwargs)
 
     monkeypatch.setattr(ExternalStore, "write", record_write)
     monkeypatch.setattr(admission, "CLIENT_WRITERS_MAX", 1)

@@ -315,3 +315,22 @@ def test_sync_fetches_the_external_records_of_a_writer_that_has_left(method: str
         await pair.close()
 
     virtual.run(scenario())
+
+
+@virtual.in_virtual_time
+async def test_records_on_several_pages_are_confirmed_while_their_agent_keeps_writing() -> None:
+    pair = Pair()
+    for port in (1, 2):
+        for number in range(100):
+            meta = {"padding": "x" * 2000}
+            pair.writer.put_own(ServiceRecord(f"web{number}", "web", port=port, meta=meta))
+    confirming = asyncio.create_task(pair.waiting.confirm())
+    await asyncio.sleep(0.05)
+    pair.writer.put_own(ServiceRecord("later", "later"))
+    await asyncio.sleep(0.05)
+    pair.server._timer.close()  # Anti-entropy would fetch the records too.
+    pair.writer._timer.close()
+    pair.is_responsive.set()
+    assert await confirming
+    assert pair.server.replica.usage("writer").records == 101
+    await pair.close()

@@ -1,4 +1,4 @@
-"""What readers see of a node's records while some of its pages are missing."""
+"""The visible records of a node while some of its pages are missing."""
 
 import pytest
 from msgspec.structs import replace
