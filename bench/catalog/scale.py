@@ -298,6 +298,8 @@ async def load(options: argparse.Namespace) -> None:
                 gossip.send_payload(MemberName(options.name), encode_envelope(envelope))
                 pages.clear()
                 await asyncio.sleep(0.01)
+                # Keep pace with the agent: payloads for a slow one are dropped and never resent.
+                await get_async(FIRST, "/v1/status/leader")
     await until("records", 300, lambda: is_complete(FIRST, options))
     await gossip.leave()
     await gossip.close()
