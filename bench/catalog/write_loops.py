@@ -1,4 +1,4 @@
-"""Measure what one application's write loop costs the other agents, beside Consul.
+"""Measure what one application's write loop costs the other agents, in svcmesh and Consul.
 
     python -m bench.catalog.write_loops --bin .venv/bin/svcmesh .venv/bin/consul
 

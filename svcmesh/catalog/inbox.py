@@ -62,7 +62,7 @@ class Inbox:
         self._queued_bytes = 0
         self._next_slice: asyncio.Handle | None = None
         self._busy_s, self._worked_at = 0.0, self._loop.time()
-        """By how much the recent steps have outlasted the pauses between them."""
+        """The duration of the recent steps, minus the pauses between them."""
         self._overloads = Streak(pause_s=LAGGING_PAUSE_S)
 
     @property

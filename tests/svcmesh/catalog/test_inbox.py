@@ -106,3 +106,13 @@ async def test_pages_shrink_after_slow_steps_and_grow_only_after_fast_large_ones
     assert agent.page_bytes == inbox.PAGE_BYTES_MIN
     agent.get(*[bytes(PAGE_BYTES)] * 8)
     assert agent.page_bytes == PAGE_BYTES
+
+
+@pytest.mark.parametrize(("step_s", "is_lagging"), [(0.01, False), (0.1, True)])
+@in_virtual_time
+async def test_steady_changes_count_as_lagging_only_if_their_steps_are_slow(step_s, is_lagging):
+    agent = Agent(step_s)
+    for _ in range(12):
+        agent.get(BROADCAST)
+        await asyncio.sleep(1)
+    assert agent.is_lagging is is_lagging

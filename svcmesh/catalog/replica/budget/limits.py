@@ -19,7 +19,7 @@ BACKLOG_S_MAX: Final = 20.0
 BURST_BROADCASTS: Final = 200
 BURST_BYTES: Final = 1024 * 1024
 BURST_WRITES_PER_RECORD: Final = 4
-"""Both bursts grow by what it takes to write every record of the log this often."""
+"""Both bursts grow by the cost of writing every record of the log this often."""
 RECORD_OVERHEAD_BYTES: Final = 64
 """The approximate size of a record's key and version."""
 
@@ -37,7 +37,7 @@ EXEMPT_BURST_KIB: Final = 256
 
 
 class _Meter:
-    """A leaky bucket: what was spent beyond a sustained rate."""
+    """A leaky bucket: the amount spent beyond a sustained rate."""
 
     def __init__(self, rate_per_s: float, *, now: float) -> None:
         self.rate_per_s = rate_per_s
@@ -66,7 +66,7 @@ class WriteBudget:
         self._broadcasts = _Meter(BROADCASTS_PER_S, now=now)
         self._bytes = _Meter(BYTES_PER_S, now=now)
         self._recent: BoundedDict[int, tuple[int, float]] = BoundedDict(HOT_RECORDS_MAX)
-        """By the hash of a record's key, its consecutive writes and the time of the last."""
+        """Each record's number of consecutive writes and last write time, by the key's hash."""
         self._exemptions = SendBudget.full(EXEMPT_KIB_PER_S, EXEMPT_BURST_KIB, now=now)
         self._is_idle = self._has_only_hot = True
         self.has_exempt_write = False
