@@ -1,9 +1,9 @@
 """Keeps a second cluster with a datacenter's name from taking that datacenter's requests.
 
-A cluster that has never been federated refuses a WAN pool in which its name is in use. The pool
-itself refuses no cluster, because it cannot tell a new one from a replaced one that has come back,
-and a conflict must not keep other datacenters apart. A server can also join before it has a cluster
-ID. So every server saves which cluster has each name (`name_claims.py`), and uses only that one.
+A new cluster refuses a WAN pool in which its name is in use (`name_refusal.py`). The pool itself
+refuses no cluster, because it cannot tell a new one from a replaced one that has come back, and a
+conflict must not keep other datacenters apart. A server can also join before it has a cluster ID.
+So every server saves which cluster has each name (`name_claims.py`), and uses only that one.
 """
 
 import asyncio
@@ -11,16 +11,16 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from itertools import chain
-from shlex import quote
 from typing import Final
 
 import msgspec
 
 from gossip.serf.events import Member
-from gossip.types import Address, MemberName, Peer
+from gossip.types import MemberName, Peer
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.lan.tags import STORE_TAG, StoreTag, is_wan_member, wan_name
+from svcmesh.cluster.lan.tags import STORE_TAG, StoreTag, wan_name
+from svcmesh.cluster.wan.name_advice import describe_shared_name, describe_withheld_name
 from svcmesh.cluster.wan.name_claims import (
     Lineage,
     NameClaims,
@@ -28,13 +28,8 @@ from svcmesh.cluster.wan.name_claims import (
     servers_of,
     without_rivals,
 )
-from svcmesh.cluster.wan.refusal_notices import (
-    SERVERS_MAX,
-    Claimant,
-    read_notice_untrusted,
-    send_notices,
-)
-from svcmesh.cluster.wan.topology import DcServer, by_datacenter, wan_servers, with_several_clusters
+from svcmesh.cluster.wan.refusal_notices import Claimant
+from svcmesh.cluster.wan.topology import DcServer, by_datacenter, with_several_clusters
 from svcmesh.config import AgentConfig
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.lineage import are_unrelated
@@ -49,12 +44,6 @@ RECONNECT_S: Final = 15.0
 RETRY_S: Final = 5.0
 REPEAT_LOG_S: Final = 300.0
 UNCHECKED_MAX: Final = 64
-ADVICE: Final = (
-    "If the new cluster replaces one that had already stopped, wait until the old servers have "
-    "failed. If it replaces a running one, make the old servers leave. Otherwise, give it its own "
-    "name: set datacenter on its agents, reissue any TLS server certificates for that name, and "
-    "restart the agents"
-)
 
 
 class _SavedClaims(msgspec.Struct, frozen=True):
@@ -86,39 +75,38 @@ class NameGuard:
         self._kept_out: set[str] = set()
         """The names for which `admit_member` has rejected a rival during the current outage."""
         self._has_reconnected = False
-        self._listed: dict[str, list[DcServer]] = {}
+        self.listed: dict[str, list[DcServer]] = {}
         """The servers in the WAN pool at the last update, by datacenter."""
         self.excluded: set[str] = set()
         """The WAN names of the servers outside the cluster that has their datacenter's name."""
         self._changed = asyncio.Event()
         self._log_limit = RepeatSuppressor(REPEAT_LOG_S)
-        self._notice_limit = RepeatSuppressor(REPEAT_LOG_S)
 
     def update(self, servers: Sequence[DcServer], left: Member | None = None) -> None:
         """Handle a change of the WAN pool's servers. `left` is a member that has just left."""
-        self._listed = by_datacenter(servers)
+        self.listed = by_datacenter(servers)
         if not servers:
             return  # The pool is not running.
         if self._saved.yielded is None:
             self._yield_failed_clusters()
         self._restore_peers()
         if left is not None and not self._unlisted(name := left.tags.get("dc", "")):
-            self._claims.release(name, _lineage_of(left), self._listed.get(name, ()))
-        accepted = {_wan_name(one) for name in self._listed for one in self._resolve(name)}
+            self._claims.release(name, lineage_of(left), self.listed.get(name, ()))
+        accepted = {_wan_name(one) for name in self.listed for one in self._resolve(name)}
         self.excluded = set(map(_wan_name, servers)) - accepted
-        self._kept_out = {name for name in self._kept_out if not self._holders(name)}
+        self._kept_out = {name for name in self._kept_out if not self.holders(name)}
         self._save()
         self._changed.set()
 
     def _yield_failed_clusters(self) -> None:
         """Skip the claims that 1.6.0 skipped. At the start, the pool lists only failed servers."""
         for name, claims in self._claims.by_name.items():
-            servers = self._listed.get(name, ())
+            servers = self.listed.get(name, ())
             self._claims.yielded.update(one for one in claims[:-1] if servers_of(one, servers))
 
     def _restore_peers(self) -> None:
         for name in [*self._unrestored]:
-            if live_clusters(self._listed.get(name, ())):
+            if live_clusters(self.listed.get(name, ())):
                 self._wan.gossip.add_known_peers(self._unrestored.pop(name))
 
     def _unlisted(self, name: str) -> list[str]:
@@ -141,14 +129,14 @@ class NameGuard:
             self._claims.rank_last(name, claims[1:])
 
     def _resolve(self, name: str) -> list[DcServer]:
-        servers = self._listed[name]
+        servers = self.listed[name]
         if self._is_dev:
             # Every development agent founds a cluster of its own.
             return servers
         if name == self._datacenter:
-            own = _lineage_of(self._wan.gossip.local)
+            own = lineage_of(self._wan.gossip.local)
             related = _without_new_servers(without_rivals(own, servers)) if own else servers
-            return [*related, *filter(self._is_in_lan, servers)]
+            return [*related, *filter(self.is_in_lan, servers)]
         related = self._claims.resolve(
             name,
             servers,
@@ -157,7 +145,7 @@ class NameGuard:
         )
         return _without_new_servers(related)
 
-    def _is_in_lan(self, server: DcServer) -> bool:
+    def is_in_lan(self, server: DcServer) -> bool:
         return any(member.tags.get("id") == server.node_id for member in self._lan.servers)
 
     def _save(self) -> None:
@@ -190,7 +178,7 @@ class NameGuard:
             for name, text in conflicts.items():
                 if self._log_limit.is_due(name, now=asyncio.get_running_loop().time()):
                     logger.warning("datacenter %s: %s", name, text)
-                unranked = self._claims.unranked(name, self._listed.get(name, ()))
+                unranked = self._claims.unranked(name, self.listed.get(name, ()))
                 claimants += (Claimant(name, lineage) for lineage in unranked)
             await asyncio.gather(*map(self._rank, claimants))
             if not conflicts:
@@ -208,15 +196,16 @@ class NameGuard:
         name = claimant.datacenter
         if name == self._datacenter or self._claims.is_rival(name, claimant.lineage):
             return
-        for server in self._holders(name):
+        for server in self.holders(name):
             is_replaced = server.address in claimant.servers
             if not is_replaced and await self._wan.answers_pings(_wan_name(server)):
                 self._claims.rank_last(name, [claimant.lineage])
                 self._save()
                 return
 
-    def _check_later(self, claimant: Claimant) -> None:
-        if self._holders(claimant.datacenter):
+    def check_later(self, claimant: Claimant) -> None:
+        """Make `run` test whether a cluster outside the member list is a rival."""
+        if self.holders(claimant.datacenter):
             self._unchecked[claimant] = None
             self._changed.set()
 
@@ -225,8 +214,8 @@ class NameGuard:
 
         A site that was cloned with its node names would otherwise keep the holder from returning.
         """
-        name, lineage = member.tags.get("dc", ""), _lineage_of(member)
-        listed = self._listed.get(name, ())
+        name, lineage = member.tags.get("dc", ""), lineage_of(member)
+        listed = self.listed.get(name, ())
         namesake = next((one for one in listed if _wan_name(one) == member.name), None)
         if namesake is None:
             is_taken = member.name in self._unlisted(name) and self._is_other_host(member)
@@ -239,17 +228,17 @@ class NameGuard:
                 f"Member '{member.name}' has the name of a server of another cluster named {name}"
             )
         if is_taken and lineage:
-            self._check_later(Claimant(name, lineage))
+            self.check_later(Claimant(name, lineage))
         return None
 
     def _is_other_host(self, member: Member) -> bool:
         return self._wan.gossip.identities().get(member.name, "") not in ("", member.tags.get("id"))
 
-    def _holders(self, name: str) -> list[DcServer]:
+    def holders(self, name: str) -> list[DcServer]:
         """Return the live servers of the cluster that has `name`."""
         return [
             one
-            for one in self._listed.get(name, ())
+            for one in self.listed.get(name, ())
             if one.is_alive and one.store.lineage and _wan_name(one) not in self.excluded
         ]
 
@@ -259,85 +248,22 @@ class NameGuard:
             name: text for name in self.contested() if (text := self._describe_outage(name))
         }
         shared = {
-            name: self._describe(name, servers)
-            for name, servers in with_several_clusters(chain(*self._listed.values())).items()
+            name: describe_shared_name(servers, self.holders(name), is_own=name == self._datacenter)
+            for name, servers in with_several_clusters(chain(*self.listed.values())).items()
             # Two clusters in this server's own LAN pool are reported as a store problem.
-            if not all(map(self._is_in_lan, servers))
+            if not all(map(self.is_in_lan, servers))
         }
         return shared | withheld
 
     def _describe_outage(self, name: str) -> str:
         """Say how to give `name` to a rival. Return "" unless one runs while the holder is down."""
-        listed = self._listed.get(name, [])
+        listed = self.listed.get(name, [])
         others = [one for one in listed if not self._claims.is_rival(name, one.store.lineage)]
         lost = [*(_wan_name(one) for one in others if not one.is_alive), *self._unlisted(name)]
         is_awaited = live_clusters(listed) or name in self._kept_out
         if not (lost and is_awaited and self._has_reconnected) or live_clusters(others):
             return ""
-        commands = " && ".join(f"svcmesh force-leave -wan {quote(one)}" for one in sorted(lost))
-        return (
-            "its servers are down, and requests fail instead of going to another cluster that has "
-            f"the same name. If that cluster replaces them, run `{commands}`"
-        )
-
-    def _describe(self, name: str, servers: Sequence[DcServer]) -> str:
-        hosts = {one.store.group: one.address[0] for one in servers}
-        used = {one.store.group for one in self._holders(name)}
-        if not used:
-            effect = "this server cannot tell which is meant, so its requests for that name fail"
-        elif name == self._datacenter or len(used) > 1:
-            effect = "requests go to only one of them"
-        else:
-            effect = f"this server uses the one at {hosts[used.pop()]}"
-        return (
-            f"{len(hosts)} clusters in the WAN pool have this name, with servers at "
-            f"{' and '.join(sorted(hosts.values()))}, and {effect}. {ADVICE}"
-        )
-
-    def refusal(self, members: Sequence[Member]) -> str | None:
-        """Return why a cluster that was never federated must not join these members, or None.
-
-        A refusal is logged, and the members are notified of it.
-        """
-        if self._is_dev or not self._wan.is_started:
-            return None
-        gossip, name = self._wan.gossip, self._datacenter
-        offered = wan_servers(
-            filter(is_wan_member, members), lambda _: None, here=gossip.coordinate()
-        )
-        namesakes, own = by_datacenter(offered).get(name, []), _lineage_of(gossip.local)
-        if servers_of(own, namesakes):
-            return None  # Another server of this cluster is in that pool already.
-        # An entry at a known address is a member already, or an earlier run of that server.
-        known = {one.address for one in self._listed.get(name, ()) if one.is_alive}
-        for server in namesakes:
-            is_rival = server.is_alive and are_unrelated(own, server.store.lineage)
-            if is_rival and server.address not in known and not self._is_in_lan(server):
-                reason = _same_name(name, server.address[0], gossip.local.address.host)
-                if self._log_limit.is_due(now=asyncio.get_running_loop().time()):
-                    logger.warning("refused to join a WAN pool: %s. %s", reason, ADVICE)
-                addresses = tuple(sorted(known)[:SERVERS_MAX])
-                send_notices(self._wan, members, Claimant(name, own, addresses))
-                return reason
-        return None
-
-    def handle_notice_untrusted(self, notice: bytes, source: Address) -> None:
-        """Handle a notice that the server at `source` has refused this pool."""
-        content = read_notice_untrusted(notice)
-        if isinstance(content, Claimant):
-            self._check_later(content)
-        else:
-            self._log_refusal(content, source)
-
-    def _log_refusal(self, name: str, source: Address) -> None:
-        holders = self._holders(name)
-        if holders and self._notice_limit.is_due(name, now=asyncio.get_running_loop().time()):
-            reason = _same_name(name, holders[0].address[0], source.host)
-            logger.warning("another cluster could not join the WAN pool: %s. %s", reason, ADVICE)
-
-
-def _same_name(name: str, host: str, other_host: str) -> str:
-    return f"the clusters at {host} and {other_host} both have the datacenter name {name}"
+        return describe_withheld_name(lost)
 
 
 def _without_new_servers(servers: list[DcServer]) -> list[DcServer]:
@@ -350,7 +276,7 @@ def _without_new_servers(servers: list[DcServer]) -> list[DcServer]:
     return [one for one in servers if one.store.group or not one.is_alive]
 
 
-def _lineage_of(member: Member) -> Lineage:
+def lineage_of(member: Member) -> Lineage:
     return StoreTag.unpack(member.tags.get(STORE_TAG, "")).lineage
 
 

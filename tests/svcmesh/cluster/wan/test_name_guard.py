@@ -11,6 +11,7 @@ from gossip.serf.events import MemberStatus
 from gossip.types import Address
 from svcmesh.cluster.lan.tags import STORE_TAG, wan_tags
 from svcmesh.cluster.wan.name_guard import NameGuard
+from svcmesh.cluster.wan.name_refusal import NameRefusals
 from svcmesh.cluster.wan.refusal_notices import REFUSAL_NOTICE, Claimant
 from svcmesh.cluster.wan.topology import wan_servers
 from tests.svcmesh.cluster.lan.test_lan import member
@@ -27,27 +28,36 @@ def listed(*members):
     return wan_servers(members, lambda _: None, here=None)
 
 
-def guard_of(cluster="a", *, lan=(), wan=(), is_dev=False, answers=True):
+def guard_and_refusals(cluster="a", *, lan=(), wan=(), is_dev=False, answers=True):
     local, disk = server(1, cluster), Mock(**{"data_dir.load.return_value": None})
     config = Mock(datacenter="dc1", dev=is_dev)
     pool = Mock(gossip=Mock(local=local, peers=list), answers_pings=AsyncMock(return_value=answers))
     guard = NameGuard(config, disk, Mock(servers=lan), pool)
     guard.update(listed(local, *wan))
-    return guard
+    return guard, NameRefusals(config, pool, guard)
+
+
+def guard_of(**options):
+    return guard_and_refusals(**options)[0]
+
+
+def refusals_of(**options):
+    return guard_and_refusals(**options)[1]
 
 
 RIVAL = server(2, "b")
 
 
 async def test_pool_in_which_another_cluster_has_the_name_is_refused_and_logged(caplog):
-    assert "10.0.0.2 and 10.0.0.1 both have the datacenter name dc1" in guard_of().refusal([RIVAL])
+    reason = refusals_of().refusal([RIVAL])
+    assert "10.0.0.2 and 10.0.0.1 both have the datacenter name dc1" in reason
     assert "set datacenter" in caplog.text
 
 
 async def test_refusal_notice_is_logged_once_and_only_for_a_name_in_use(caplog):
-    guard = guard_of()
+    refusals = refusals_of()
     for name in b"", b"\xff", b"dc9", b'{"datacenter":"dc1","lineage":[]}', b"dc1", b"dc1":
-        guard.handle_notice_untrusted(REFUSAL_NOTICE + name, RIVAL.address)
+        refusals.handle_notice_untrusted(REFUSAL_NOTICE + name, RIVAL.address)
     [line] = caplog.messages
     assert "10.0.0.1 and 10.0.0.2 both have the datacenter name dc1" in line
 
@@ -68,7 +78,7 @@ async def test_refusal_notice_is_logged_once_and_only_for_a_name_in_use(caplog):
     ],
 )
 def test_other_pools_are_admitted(options, offered):
-    assert guard_of(**options).refusal(offered) is None
+    assert refusals_of(**options).refusal(offered) is None
 
 
 def test_rivals_and_ambiguous_clusters_are_excluded_except_by_a_development_agent():
@@ -85,9 +95,9 @@ def test_rivals_and_ambiguous_clusters_are_excluded_except_by_a_development_agen
 async def test_refused_cluster_is_a_rival_only_if_the_holder_itself_answers(
     answers, host, is_rival
 ):
-    guard = guard_of(wan=[server(3, "c", "dc2")], answers=answers)
+    guard, refusals = guard_and_refusals(wan=[server(3, "c", "dc2")], answers=answers)
     notice = msgspec.json.encode(Claimant("dc2", ("d",), ((host, 8300),)))
-    guard.handle_notice_untrusted(REFUSAL_NOTICE + notice, Address(host, 8302))
+    refusals.handle_notice_untrusted(REFUSAL_NOTICE + notice, Address(host, 8302))
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(guard.run(lambda: None), 1)
     assert guard.contested() == ({"dc2": [("c",), ("d",)]} if is_rival else {})
