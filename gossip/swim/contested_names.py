@@ -33,16 +33,25 @@ class OwnName:
     def handle_listing(self, node: PushPullNode, source: Address | None) -> None:
         """Handle the entry for the local name in the member list of the peer at `source`."""
         local, delegate = self._context.local, self._delegate
+        is_third = self._is_third_member(source)
         if (node.addr, node.port or local.port) == (local.addr, local.port):
-            self.confirm()
+            # Join addresses often include the local one, so the list may be this member's own.
+            if is_third:
+                self.confirm()
             return
         is_restart = delegate.restart_grace_s(node.meta) > 0
         if node.state in GONE or (is_restart and delegate.is_same_host(node.meta, local.meta)):
             return
         # A claimant lists itself too, so only a third member can overrule a confirmation.
-        is_third = source is not None and self._context.table.has_address(source)
         if is_third or not self._is_confirmed:
             self.is_held_elsewhere = True
+
+    def _is_third_member(self, source: Address | None) -> bool:
+        """Return True if `source` is the address of a known member with a different name."""
+        context = self._context
+        return (
+            source is not None and source != context.address and context.table.has_address(source)
+        )
 
 
 class Claims:
