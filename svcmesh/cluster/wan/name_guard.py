@@ -224,6 +224,7 @@ class NameGuard:
             is_taken = is_elsewhere and are_unrelated(namesake.store.lineage, lineage)
         if is_taken and self._claims.is_rival(name, lineage):
             self._kept_out.add(name)
+            self._changed.set()
             return (
                 f"Member '{member.name}' has the name of a server of another cluster named {name}"
             )

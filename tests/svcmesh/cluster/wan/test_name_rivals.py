@@ -101,3 +101,15 @@ async def test_clone_of_a_running_cluster_cannot_take_a_failed_servers_name(hold
     await agent.see(FAILED_HOLDER)
     assert bool(agent.guard.admit_member(clone)) is holder_answers
     assert [agent.guard.admit_member(one) for one in (HOLDER, SECOND)] == [None, None]
+
+
+@in_virtual_time
+async def test_handover_command_is_logged_when_a_clone_is_kept_out_during_an_outage(caplog):
+    agent = await Server().start()
+    clone = replace(SECOND, name=HOLDER.name)
+    agent.guard.admit_member(clone)
+    await asyncio.sleep(1)
+    await agent.see(FAILED_HOLDER)
+    agent.guard.admit_member(clone)
+    await asyncio.sleep(1)
+    assert "svcmesh force-leave -wan s3.dc2" in caplog.text
