@@ -8,6 +8,7 @@ A path is *checked* with a TCP ping. A UDP ack proves less, because a stateful f
 datagrams in for a while after the member behind it has sent one.
 """
 
+from functools import partial
 from typing import Final
 
 from gossip.swim.context import SwimContext
@@ -45,20 +46,22 @@ class DirectPaths:
         if sender not in self._checked_at:
             self._check(sender, now)
 
-    def survey(self, *, now: float) -> None:
+    def survey(self, *, begin_at: float) -> None:
         """Check all paths again after the last hub is lost, because a firewall may have changed.
 
         A second pass makes up for lost packets, and reaches members that notice the loss later.
         """
         self._topology.direct.clear()
         self._udp_acked_at.clear()
-        self._begin_pass(now, is_last=False)
+        first_pass = partial(self._begin_pass, is_last=False)
+        self._context.deadlines.arm(self._survey_timer, begin_at, first_pass)
 
     def refresh(self, *, now: float) -> None:
         """Expire old results, and start at most one check. Call this in every probe interval."""
         topology, table = self._topology, self._context.table
         self._expire(now)
-        unserved = (one for one in table.successors() if not topology.is_bridged(one.name))
+        successors = table.successors() if topology.unserved else []
+        unserved = (one for one in successors if not topology.is_bridged(one.name))
         for entry in (*unserved, *topology.direct.values()):
             if entry not in self._checked_at and self._needs_proof(entry):
                 self._check(entry, now)

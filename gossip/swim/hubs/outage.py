@@ -33,6 +33,8 @@ SETTLED_S: Final = 10.0
 """A member that starts behind a firewall, or its peer, is a dependent well within this time."""
 CRASH_WAIT_S: Final = 10.0
 STOP_WAIT_S: Final = 90.0
+JOIN_WAIT_S: Final = 10.0
+"""A member that has never had a hub is probably still joining, and checks its paths after this."""
 
 
 class _Outage(Struct):
@@ -57,6 +59,7 @@ class OutageTracker:
         self._timer = Deadline()
         self._outage: _Outage | None = None
         self._hub_heard_at = -inf
+        self._has_had_hub = False
 
     def note_member(self, entry: MemberEntry, *, now: float) -> None:
         """Record when a member enters or leaves the mesh. Call this after `Topology.update`."""
@@ -85,14 +88,19 @@ class OutageTracker:
             else:
                 self._direct.note_ack(sender, now=now)
 
+    def handle_stall(self, stalled_s: float, *, now: float) -> None:
+        """Do not count a stall of the local process as silence, since pings may be unread."""
+        if not self._topology.are_hubs_silent:
+            self._hub_heard_at = min(now, self._hub_heard_at + stalled_s)
+
     def handle_roles_changed(self, *, now: float) -> None:
         topology = self._topology
         if topology.has_hub:
-            self._outage = None
+            self._outage, self._has_had_hub = None, True
             topology.missing.clear()
         elif self._outage is None and topology.dependents:
             self._outage = _Outage(now, list(topology.direct.values()))
-            self._direct.survey(now=now)
+            self._direct.survey(begin_at=now if self._has_had_hub else now + JOIN_WAIT_S)
         if topology.dependents and not (topology.is_hub or self._timer.is_armed):
             self._context.deadlines.arm(self._timer, now + self._interval_s, self._tick)
 

@@ -32,11 +32,9 @@ def with_blocked_member(*, open_s=10, blocked_s=3):
 
 def lose_hub(bench, how="suspect"):
     if how == "restart":
-        bench.answer(bench.receive(alive(1, 2, tags=TAGS["R"])))
+        bench.receive(alive(1, 2, tags=TAGS["R"]))
         how = "suspect"
-    before = len(bench.effects)
     bench.put(1, how)
-    bench.answer(bench.effects[before:])
 
 
 def may_suspect_after(bench, duration_s):
@@ -135,9 +133,10 @@ def test_open_path_is_checked_less_often_in_a_large_pool_and_until_it_fails(othe
     assert len(bench.delays(OpenTcpPing, 90)) == 1
 
 
-def test_dependent_without_a_hub_watches_three_neighbors():
+def test_dependent_that_finds_no_hub_in_ten_seconds_watches_three_neighbors():
     bench = started("d " + "d" * 9)
-    bench.run_for(10)
+    assert not bench.delays(OpenTcpPing, 9.9)
+    bench.run_for(3)
     assert len(bench.topology.direct) == 9
     assert len(recipients(Ping, bench.run_for(10))) == pytest.approx(30, abs=3)
 
@@ -151,6 +150,14 @@ def test_dependent_has_no_hub_from_three_silent_intervals_until_the_next_ping():
         assert bench.topology.sync_partners() == ["m1"]
         bench.run_for(1)
         assert not bench.topology.sync_partners()
+
+
+def test_stall_of_a_dependent_is_not_a_loss_of_its_hub():
+    bench = started("d Hd")
+    bench.receive(Ack(0), address(1))
+    bench.now += 5
+    bench.step()
+    assert bench.topology.has_hub
 
 
 def test_reported_member_is_tested_by_tcp_although_it_answers_by_udp():
