@@ -2,7 +2,7 @@
 
 Agents keep a failed member's records for days, but one that joins later copies only a limited
 number of such members (`cluster/lan/member_sync/`). Hashes that cover them might therefore never be
-equal, so agents with complete catalogs compare only live members.
+equal, so two agents compare only live members if both catalogs are complete, or both are partial.
 
 A failed member's last writes may still have reached only some agents. An agent therefore reports
 the versions of a few failed members with each agreement, and the peer fetches what it lacks.

@@ -141,7 +141,7 @@ def with_failed_member(**options) -> Agent:
 
 
 @pytest.mark.parametrize(("is_syncing", "phase"), [(False, READY), (True, STARTING)])
-def test_only_a_complete_catalog_offers_to_compare_without_failed_members(is_syncing, phase):
+def test_syncing_agent_does_not_offer_to_compare_without_failed_members(is_syncing, phase):
     agent = with_failed_member(is_syncing=is_syncing)
     live = None if is_syncing else agent.state.live_fingerprint
     assert agent.start_round() == Compare(agent.state.digest.total, (), phase, (), live)
@@ -179,6 +179,12 @@ def test_hashes_in_a_comparison_determine_the_reply_and_whether_a_match_is_recor
     assert agent.receive(compare) == [replies[reply]]
     assert agent.agrees() is (True if reply.startswith("same") else None)
     assert agent.protocol.matched_at == (1.0 if is_match else -inf)
+
+
+def test_complete_catalog_compares_failed_members_too_with_a_partial_one():
+    agent = with_failed_member()
+    compare = Compare(OTHER_HASH, (), SyncPhase.PARTIAL, (), agent.state.live_fingerprint)
+    assert agent.receive(compare) == [Buckets(tuple(agent.state.digest.buckets), READY)]
 
 
 def test_agreement_proves_a_match_only_as_of_the_start_of_the_round():

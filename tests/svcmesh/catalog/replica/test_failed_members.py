@@ -1,5 +1,7 @@
 """Agents that know different failed members agree, and still share those members' last writes."""
 
+from functools import partial
+
 import pytest
 from msgspec.structs import replace
 
@@ -7,6 +9,7 @@ from svcmesh.catalog.replica.changes import SendCatalog
 from svcmesh.catalog.replica.digest import Digest, Item
 from svcmesh.catalog.replica.failed_members import LATEST_REPORTED, OTHERS_REPORTED, FailedMembers
 from svcmesh.catalog.replica.messages import Compare, Same, Summaries
+from tests.svcmesh.catalog.replica import replicas
 from tests.svcmesh.catalog.replica.convergence_checker import converge
 from tests.svcmesh.catalog.replica.replicas import Cluster
 from tests.svcmesh.catalog.replica.rows import service
@@ -55,6 +58,21 @@ def test_agent_that_joined_after_failures_agrees_without_summaries_while_records
     assert (old.replica.agrees, new.replica.agrees) == (True, True)
     assert not [one for one in sent if isinstance(one.envelope.message, Summaries)]
     assert max(len(one.payload) for one in sent) < cluster.config.datagram_bytes_max
+
+
+def test_partial_catalogs_with_different_failed_members_agree_without_summaries(monkeypatch):
+    monkeypatch.setattr(replicas, "Replica", partial(replicas.Replica, servers=["s1"]))
+    cluster = Cluster(1)
+    old, gone = cluster.start("old", expects_peers=True), cluster.start("gone")
+    cluster.run(5.0)
+    cluster.crash(gone)
+    new = cluster.start("new")
+    cluster.run(15.0)
+    sent = record_messages(cluster)
+    cluster.run(10.0)
+    assert (old.replica.is_partial, new.replica.is_partial) == (True, True)
+    assert old.replica.fingerprint != new.replica.fingerprint
+    assert {type(one.envelope.message) for one in sent} == {Compare, Same}
 
 
 def test_agents_that_know_the_same_failed_members_report_none():
