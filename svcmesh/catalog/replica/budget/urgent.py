@@ -1,15 +1,15 @@
 """Chooses the changes that overtake a writer's backlog, within a small budget of their own.
 
 A change is *urgent* if it can change which instances a lookup returns. If all urgent changes fit in
-the budget, they are sent together. Otherwise only *withdrawals* are: deregistrations and checks
-that get worse. Any other subset could make an instance look healthier than it is.
+the budget, they are sent together. Otherwise only *withdrawals* are: deregistrations, checks that
+get worse, and lost tags. Any other subset could make an instance look healthier than it is.
 """
 
 from collections.abc import Callable, Iterable
 from heapq import nsmallest
 from typing import Final, NamedTuple
 
-from svcmesh.catalog.records import CheckRecord, HealthStatus, Kind, is_maintenance
+from svcmesh.catalog.records import CheckRecord, HealthStatus, Kind, ServiceRecord, is_maintenance
 from svcmesh.catalog.replica.entries import Entry, RecordKey
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.send_budget import SendBudget
@@ -24,6 +24,7 @@ WITHDRAWN_MAX: Final = 65_536
 class _Rank(NamedTuple):
     """Sorts a single instance's withdrawal before those that a loop produces."""
 
+    is_lost_tag: bool
     is_instance_unsent: bool
     earlier_withdrawals: int
     instance_seq: int
@@ -60,7 +61,7 @@ class UrgentChanges:
             if instance is None and old is None and not is_maintenance(key.id):
                 instance = entry  # A registration writes its checks before its service.
         seq, count = 0 if instance is None else instance.seq, self._withdrawn.get(hash(key), 0)
-        self._withdrawals[key] = _Rank(seq > sent_through, count, seq)
+        self._withdrawals[key] = _Rank(_loses_tag(entry, old), seq > sent_through, count, seq)
         self._withdrawn[hash(key)] = count + 1
 
     def note_sent(self, entries: Iterable[Entry]) -> None:
@@ -103,13 +104,27 @@ def _is_urgent(entry: Entry, old: Entry | None) -> bool:
         return before is not after
     if isinstance(before, CheckRecord) and isinstance(after, CheckRecord):
         return before.status != after.status
-    return entry.key.kind in (Kind.QUERY, Kind.ROUTING) and before != after
+    if entry.key.kind in (Kind.QUERY, Kind.ROUTING):
+        return before != after
+    return _loses_tag(entry, old)
 
 
 def _is_withdrawal(entry: Entry, old: Entry | None) -> bool:
     if entry.raw is None:
         return entry.key.kind in (Kind.SERVICE, Kind.NODE)
-    return _severity(entry) > _severity(old)
+    return _severity(entry) > _severity(old) or _loses_tag(entry, old)
+
+
+def _loses_tag(entry: Entry, old: Entry | None) -> bool:
+    """Return whether an instance of the local node loses a tag, as when its tag check fails.
+
+    An external instance does not count: a receiver that lacks it would show it without its checks.
+    """
+    match entry.body, None if old is None else old.body:
+        case ServiceRecord() as after, ServiceRecord() as before if not entry.key.node:
+            return not set(after.tags).issuperset(before.tags)
+        case _:
+            return False
 
 
 def _severity(entry: Entry | None) -> int:

@@ -154,6 +154,7 @@ def test_loop_over_many_records_is_limited_and_its_last_writes_arrive(small_budg
 
 LOOPS = {
     "rewrites": lambda pair, n: pair.put(service(str(n % MANY), n)),
+    "retags": lambda pair, n: pair.put(replace(service(str(n % MANY)), tags=(str(n),))),
     "flaps": lambda pair, n: pair.put(check_of(str(n % 299), CRITICAL if n % 2 else PASSING)),
     "replaces": lambda pair, n: (pair.register(f"x{n}", CRITICAL), pair.deregister(f"x{n - 9}")),
 }
@@ -173,6 +174,17 @@ def test_single_withdrawal_overtakes_a_loop_over_many_records(small_budget, pair
         pair.put(failed)
         pair.wait_for(Kind.CHECK, failed.id, within_s=0.6)
     assert pair.is_delayed
+
+
+@pytest.mark.parametrize("loop", ["rewrites", "retags"])
+def test_lost_tag_overtakes_a_loop_over_many_records(small_budget, loop):
+    pair = Pair(is_external=False, uses_tree=False)
+    pair.put(replace(service("db"), tags=("primary",)))
+    pair.run(1)
+    pair.loop(lambda n: LOOPS[loop](pair, n), per_s=400, at_once=20)
+    pair.run(3.5)
+    pair.put(replace(service("db"), tags=()))
+    pair.wait_for(Kind.SERVICE, "db", within_s=0.6)
 
 
 def test_withdrawal_is_repeated_in_case_its_datagram_is_lost(small_budget):
