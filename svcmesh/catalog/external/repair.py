@@ -8,7 +8,8 @@ The last write wins each record, but some writes also affect other records:
 Each repair is an ordinary write. It carries the timestamp of the write that it completes, so it
 loses to every later write, and any number of agents can make it. The agents that made the
 conflicting writes repair at once. Other agents wait for a random time, so that only a few of them
-write if those agents are gone.
+write if those agents are gone. They keep waiting while the write budget delays one of those agents,
+because a deregistration then arrives long before the deletions of its checks.
 """
 
 import asyncio
@@ -54,10 +55,12 @@ class ExternalRepair:
         *,
         write: Callable[[RecordKey, Body | None, int], None],
         may_write: Callable[[], bool],
+        delayed_writers: Callable[[], set[NodeId]],
     ) -> None:
         """Start observing `store`. `write` publishes a record or tombstone with a timestamp."""
         self._id, self._store, self._view = node_id, store, view
         self._write, self._may_write = write, may_write
+        self._delayed_writers = delayed_writers
         self._loop, self._rng = asyncio.get_running_loop(), Random()
         self._new: _Suspects = {}
         self._postponed: _Suspects = {}
@@ -100,10 +103,12 @@ class ExternalRepair:
         self._repair(suspects, has_waited=True)
 
     def _repair(self, suspects: _Suspects, *, has_waited: bool) -> None:
+        delayed = self._delayed_writers()
         with self._view.one_step():
             for key, replaced in suspects.items():
                 for repair in list(self._repairs(key, replaced)):
-                    is_due = has_waited or self._id in repair.writers
+                    is_overdue = has_waited and delayed.isdisjoint(repair.writers)
+                    is_due = is_overdue or self._id in repair.writers
                     if not (is_due and self._try_write(repair)):
                         self._postponed[key] = replaced or self._postponed.get(key)
         if self._postponed and self._later is None:

@@ -60,6 +60,14 @@ class DelayedLogs:
             return False
         return through >= log.sent_through
 
+    def external_writers(self, *, now: float) -> set[NodeId]:
+        """Return the agents whose writes of external records are delayed."""
+        return {
+            origin.node_id
+            for (is_external, origin), log in self._logs.items()
+            if is_external and now - log.heard_at < DELAY_VALID_S
+        }
+
     def as_broadcast(self, summary: Summary, *, now: float) -> Summary:
         """Return `summary` without delayed writes, because an agent that lacks them is not late."""
         if not self.is_caught_up(summary, summary.through, now=now):

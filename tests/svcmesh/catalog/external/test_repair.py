@@ -282,6 +282,7 @@ class Repairer:
             view,
             write=self._write,
             may_write=lambda: self.obstacle != "not ready",
+            delayed_writers=set,
         )
 
     def receive(self, writes: str) -> None:
