@@ -77,8 +77,11 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     print_resolution(client, args, as_json=as_json)
 
 
-def print_resolution(client: Client, args: Sequence[str], *, as_json: bool) -> None:
-    """Look up the name and optional record type in `args`, and print the explained response."""
+def print_resolution(client: Client, args: Sequence[str], *, as_json: bool) -> bool:
+    """Look up the name and optional record type in `args`, and print the explained response.
+
+    Return False if the name has neither an answer nor any known instance.
+    """
     agent = get_agent_self(client)
     settings = agent["DebugConfig"]
     domain = settings["DNSDomain"]
@@ -150,6 +153,7 @@ def print_resolution(client: Client, args: Sequence[str], *, as_json: bool) -> N
         "Notes": [*notes, *_cname_notes(reply, settings)],
     }  # fmt: skip
     show(found, lambda found: echo_lines(*_report_lines(found)), as_json=as_json)
+    return bool(reply.rr or instances)
 
 
 def _question(client: Client, args: Sequence[str], domain: str, settings: Json) -> tuple[str, str]:

@@ -62,7 +62,7 @@ def why(
     NAME can also be a DNS name, in full or as other commands print it: web.service.consul,
     primary.db, _db._primary or main.query. The output then says which instances DNS returns for
     that name. If the agent's catalog cannot tell, as for db.service.dc2, the command sends a DNS
-    query and prints what `svcmesh resolve` does.
+    query and prints what `svcmesh resolve` does. The exit code is 1 for an unknown name.
     """
     if len(args) != 1:
         raise CommandError("Expected one argument: the name of a node, or of a service")
@@ -76,8 +76,8 @@ def why(
     with failing("Error retrieving the explanation"):
         found = _explain(client, args[0], is_node=node, is_service=service)
     if found is None:
-        print_resolution(client, args, as_json=as_json)
-        return None
+        is_known = print_resolution(client, args, as_json=as_json)
+        return 0 if is_known else 1
     lines = [found["Summary"], ""] if "Summary" in found else []
     if "Instances" not in found:
         lines += node_report(found)

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.slow
 
 ADDRESSES = {"a": "192.0.2.1", "b": "192.0.2.2", "c": "192.0.2.3"}
 INSTANCES = {"a": ("primary", "passing"), "b": ("replica", "warning"), "c": ("backup", "critical")}
+UNKNOWN_NAMES = ("db.service.dc9", "typo.query", "db.connect")
 POLICIES = {
     "old": "primary.db",
     "dead": "backup.db",
@@ -56,7 +57,8 @@ def agent():
 def svcmesh(run, agent):
     def output(command, *args):
         result = run(command, f"-http-addr={agent.address}", *args)
-        assert (result.status, result.err) == (0, "")
+        is_unknown = command == "why" and args[-1].startswith(UNKNOWN_NAMES)
+        assert (result.status, result.err) == (1 if is_unknown else 0, "")
         return result.out
 
     return output
