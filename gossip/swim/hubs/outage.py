@@ -41,7 +41,7 @@ class _Outage(Struct):
     begun_at: float
     direct_before: list[MemberEntry]
     callers: set[MemberEntry] = field(default_factory=set)
-    """The members that have connected to the local one since, and so are not beyond a partition."""
+    """The other members that have sent a TCP ping since, and so are not beyond a partition."""
 
 
 class OutageTracker:
@@ -78,8 +78,10 @@ class OutageTracker:
             self._hear_hub(now)
 
     def note_tcp_ping(self, sender: MemberName) -> None:
-        if self._outage is not None and (entry := self._table.get(sender)) is not None:
-            self._outage.callers.add(entry)
+        outage, entry = self._outage, self._table.get(sender)
+        # No firewall blocked the members in `direct_before`, and they may die after connecting.
+        if outage is not None and entry is not None and entry not in outage.direct_before:
+            outage.callers.add(entry)
 
     def note_ack(self, source: Address, *, now: float) -> None:
         for sender in self._table.at(source):

@@ -99,6 +99,16 @@ def test_member_that_still_connects_to_the_local_one_is_not_beyond_a_partition()
     assert not may_suspect_after(bench, 20)
 
 
+@pytest.mark.parametrize(("how", "wait_s"), [("suspect", 11), ("restart", 91)])
+def test_neighbor_that_connects_and_then_dies_before_its_check_may_be_suspected(how, wait_s):
+    bench = started("o Hd")
+    bench.answer(bench.receive(Ack(0), address(2)))
+    block_m2(bench)
+    lose_hub(bench, how)
+    bench.swim.handle_tcp_ping(Ping(1, ME, address(2).packed, address(2).port, "m2"))
+    assert may_suspect_after(bench, wait_s)
+
+
 def test_udp_ack_shows_an_open_path_only_while_a_firewall_would_track_the_flow():
     bench = with_blocked_member(open_s=0)
     lose_hub(bench)
