@@ -239,6 +239,7 @@ warns, and names the host and the service that use most.
 ## Relaying by servers
 
 Servers relay for [clients behind firewalls](../discovery/membership.md#firewalls-between-clients).
+Every server relays for every such client, so adding servers does not raise these limits.
 Beyond a limit, `doctor` on the server reports it, and `consul_serf_relay_overloaded` is 1.
 
 | Item | Limit | If exceeded |
