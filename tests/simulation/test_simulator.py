@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.interop.manual import PAGES
 from tests.simulation.model.runner import run_schedule
 from tests.simulation.model.schedules import random_schedule, shrink
 from tests.test_docs import anchors
@@ -61,6 +62,6 @@ def test_model_notices_a_write_that_was_acknowledged_but_not_saved(cluster, monk
 
 def test_sections_of_the_manual_that_the_model_cites_exist():
     sources = "".join(path.read_text() for path in (ROOT / "tests/simulation/model").glob("*.py"))
-    cited = set(re.findall(r"(docs/[\w-]+\.md)#([\w-]+)", sources))
+    cited = set(re.findall(r"([\w-]+\.md)#([\w-]+)", sources))
     assert cited
-    assert [(page, anchor) for page, anchor in cited if anchor not in anchors(ROOT / page)] == []
+    assert [(page, anchor) for page, anchor in cited if anchor not in anchors(PAGES[page])] == []

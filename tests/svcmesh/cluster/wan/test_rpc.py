@@ -256,7 +256,7 @@ def test_client_that_is_alone_reads_but_does_not_write_through_lost_servers() ->
 def test_request_is_never_forwarded_to_a_third_datacenter() -> None:
     async def scenario(world: World) -> None:
         world.map.addresses["dc3"] = world.map.addresses["dc2"]
-        with pytest.raises(NoPathError):
+        with pytest.raises(UnreachableError):
             await world["a"].remote.call("dc3", raw("name"), timeout_s=5.0)
         assert world["x"].asked == []
 

@@ -246,7 +246,7 @@ def test_unknown_fields_are_ignored_unless_strict() -> None:
     assert parse_service_definition(obj, where="services/x", strict=False).name == "x"
 
 
-@pytest.mark.parametrize("name", ["foo_bar", "a b", "x.y", "n" * 64])
+@pytest.mark.parametrize("name", ["_foo", "a b", "x.y", "n" * 64])
 def test_name_that_is_not_a_dns_label_causes_a_warning(name: str) -> None:
     assert name in definition_warnings(parse({"Name": name}))[0]
     assert definition_warnings(parse({"Name": "web-1"})) == ()
