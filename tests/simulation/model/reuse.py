@@ -37,7 +37,10 @@ class ReuseSteps(PartitionSteps):
         settings = copy.deepcopy(node.settings)
         settings.pop("bootstrap_expect", None)
         duplicate = Node(name, node.datacenter, ip, cluster.directory / name, settings)
-        duplicate.rule_name, duplicate.token = node.name, node.token
+        duplicate.rule_name = node.name
+        if cluster.security:
+            # A duplicate server is not admitted to Raft, and so cannot resolve any other token.
+            duplicate.token = settings["acl"]["tokens"]["agent_master"] = "duplicate-secret"
         duplicate.settings["services"] = []
         cluster.set_join_addresses(duplicate)
         self._duplicates[node] = duplicate
