@@ -28,6 +28,13 @@ SCHEDULES = {
         "write service c1 a 2; settle; ask; wait 12; power_off c1; power_off s1; wait 45; "
         "start s1; watch"
     ),
+    "rack that is cut off in steps drops the far hosts and a dead neighbor": (
+        "cluster s1 c1 c2 c3 c4 c5 c6; wait 12; degrade_uplink clients c4 c5 c6; wait 8; "
+        "cut_uplink c4 c5 c6; wait 30; power_off c6; wait 45"
+    ),
+    "established firewall is not taken for a partition": (
+        "cluster s1 c1 c2 c3 c4; wait 12; firewall zones; wait 91; lose_servers kill; wait 45"
+    ),
 }
 
 
@@ -42,3 +49,10 @@ def test_outage_that_only_warns_violates_an_invariant(cluster, monkeypatch):
     monkeypatch.setattr("svcmesh.diagnostics.outages.classify", lambda *_: Absence.WITHDRAWN)
     schedule = SCHEDULES["service that is lost with its disk is an outage"]
     assert run_schedule(cluster, schedule).keys() == {"outage-is-reported"}
+
+
+@pytest.mark.slow
+def test_firewall_that_is_never_established_violates_an_invariant(cluster, monkeypatch):
+    monkeypatch.setattr("gossip.swim.hubs.outage.ESTABLISHED_S", 3600)
+    schedule = SCHEDULES["established firewall is not taken for a partition"]
+    assert run_schedule(cluster, schedule).keys() == {"firewall-outlasts-servers"}

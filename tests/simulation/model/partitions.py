@@ -1,7 +1,7 @@
-"""Extends the steps with partitions that firewalls resemble, and checks DNS on both sides.
+"""Extends the steps with partitions that resemble firewalls, and checks DNS on both sides.
 
 The probes excuse most answers of an agent that is cut off. These steps record which hosts such an
-agent must still return or omit: docs/discovery/membership.md#firewalls-between-clients
+agent must still return or omit: docs/discovery/membership.md#when-no-server-is-reachable
 """
 
 from itertools import permutations, product
@@ -16,7 +16,7 @@ from tests.simulation.node import Node
 GRADUAL_S_MAX = 60
 """A partition that takes longer to become complete can be taken for a firewall."""
 FAR_SIDE_S = 30
-"""The time after a rack has lost its last server in which it drops the hosts that it lost."""
+"""A rack omits the hosts beyond a partition this long after it has lost its last server."""
 ESTABLISHED_S = 90
 """The age from which a firewall is not taken for a partition."""
 
