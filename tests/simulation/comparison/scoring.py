@@ -1,7 +1,7 @@
 """Counts the seconds in which an agent's DNS answers are wrong, summed over the agents.
 
 An answer is compared only with the state of the hosts and the network. No time is allowed for
-noticing a change, so a score means something only beside that of another version.
+noticing a change, so a score is useful only for comparing two versions.
 """
 
 from tests.simulation.clients import Query
@@ -9,7 +9,7 @@ from tests.simulation.kernel.network import network
 from tests.simulation.kernel.scheduler import scheduler
 
 ERRORS = ("missing", "dead", "unreachable", "failed")
-"""These are counted apart, so that one that lasts through a fault does not hide the others."""
+"""Each kind is counted separately, so that a lasting error cannot hide a different kind."""
 RESPONSE_S = 0.5
 """A lookup that takes longer has failed."""
 
@@ -55,7 +55,7 @@ def _errors_in(answer, agent, hosts):
     if not live.keys() >= set(answer.values):
         yield "dead"
     for port, host in live.items():
-        # Firewalls and rules for single ports block the agents' traffic, but not the service's.
+        # Firewalls and rules for single ports block only the traffic between agents.
         if network.is_cut(agent, host):
             if port in answer.values:
                 yield "unreachable"
