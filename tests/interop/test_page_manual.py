@@ -31,7 +31,7 @@ def test_no_markup_is_left_and_every_link_has_its_target(tmp_path):
         page.click("Web UI", "footer a")
         page.wait_for("Any agent can serve the UI")
         rendered = {}
-        for path in MANUAL_DIRECTORIES[0].glob("*.md"):
+        for path in MANUAL_DIRECTORIES[0].rglob("*.md"):
             url = f"{base}dc1/manual/{path.stem}"
             page.run(f"history.pushState(null, '', '{url}'); dispatchEvent(new Event('popstate'))")
             title = path.read_text().partition("# ")[2].partition("\n")[0].replace("`", "")

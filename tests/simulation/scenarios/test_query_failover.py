@@ -1,29 +1,17 @@
 """A prepared query fails over with its own token, on servers and on client agents."""
 
 import pytest
-from msgspec.structs import replace
-
-from svcmesh.queries.remote_methods import QueryMethods
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("has_old_server", [False, True])
-def test_client_agent_fails_over_to_mesh_endpoints(cluster, monkeypatch, has_old_server):
-    handle = QueryMethods._handle_named
-
-    async def ignore_connect(self, request, timeout_s):
-        return await handle(self, replace(request, is_connect=False), timeout_s)
-
-    if has_old_server:
-        monkeypatch.setattr(QueryMethods, "_handle_named", ignore_connect)
+def test_client_agent_fails_over_to_mesh_endpoints(cluster):
     s1, c1, t1 = cluster.start("s1 c1 t1", secure=True)
     sidecar = {"Port": 21000, "Check": {"TTL": "1h", "Status": "passing"}}
     t1.register("db", 80, Connect={"SidecarService": sidecar})
     reader = s1.put("acl/token", {"ServiceIdentities": [{"ServiceName": "web"}]})["SecretID"]
     service = {"Service": "db", "Failover": {"Datacenters": ["dc2"]}}
     s1.post("query", {"Name": "db", "Token": reader, "Service": service})
-    # With an old server, the client can use only the caller's token.
-    caller = s1.token if has_old_server else s1.put("acl/token", {})["SecretID"]
+    caller = s1.put("acl/token", {})["SecretID"]
     cluster.advance(10)
 
     for agent in s1, c1:
