@@ -1,7 +1,9 @@
-"""Delays a dead message about an unsuspected member, so that the member can refute it.
+"""Delays an unexpected dead message, so that the accused member can refute it.
 
 A member that is cut off declares its peers dead, and may still gossip those messages when it
-reconnects. The peers never received the suspicions, so they have had no chance to refute them.
+reconnects. The suspicions arrive at the same time or never, so the peers have had no chance to
+refute them.
+
 If the application names no hubs, dead messages apply at once, as in memberlist.
 """
 
@@ -11,6 +13,7 @@ from functools import partial
 from gossip.swim.context import SwimContext
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.relays import choose_hubs
+from gossip.swim.table import MemberEntry
 from gossip.types import MemberName, MemberState
 from gossip.wire.messages import Dead, Suspect
 
@@ -34,8 +37,7 @@ class DelayedVerdicts:
         if dead.node in self._held:
             self._held[dead.node] = dead
             return True
-        is_unexpected = entry.state is MemberState.ALIVE and dead.node != context.name
-        if not is_unexpected or self._topology.role_of is None:
+        if self._topology.role_of is None or not self._is_unexpected(entry, now=now):
             return False
         self._held[dead.node] = dead
         suspect = Suspect(dead.incarnation, dead.node, dead.from_node)
@@ -45,6 +47,12 @@ class DelayedVerdicts:
         apply_at = now + context.config.swim.probe_timeout_s
         context.deadlines.call_at(apply_at, partial(self._release, dead.node))
         return True
+
+    def _is_unexpected(self, entry: MemberEntry, *, now: float) -> bool:
+        """Return True if another member is alive, or was suspected too recently to have refuted."""
+        if entry.state is MemberState.SUSPECT:
+            return now - entry.changed_at < self._context.config.swim.probe_interval_s
+        return entry.state is MemberState.ALIVE and entry.name != self._context.name
 
     def _release(self, name: MemberName, now: float) -> None:
         # After a refutation, the message has an old incarnation and is ignored.

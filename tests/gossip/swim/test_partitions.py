@@ -2,6 +2,7 @@
 
 import pytest
 
+from svcmesh.simulate.network import Link
 from tests.faults.firewalls import FirewalledPool
 
 
@@ -33,6 +34,24 @@ def test_rack_that_is_cut_off_in_two_steps_omits_exactly_the_far_hosts(servers, 
     pool.run_for(20)
     assert all(pool.omitted[host] == names(far + pool.servers) for host in rack)
     assert not [pair for pair in pool.wrongly_omitted if set(pair) <= names(rack)]
+
+
+@pytest.mark.parametrize("seed", range(1, 5))
+def test_rack_that_returns_with_a_push_pull_fails_no_host_that_stayed_connected(seed):
+    pool = FirewalledPool(servers=1, clients=6, seed=seed)
+    pool.network.link = Link(latency_tail_s=0.03)
+    rack, connected = pool.clients[3:], pool.servers + pool.clients[:3]
+    separate(pool, rack, connected)
+    assert pool.run_until(
+        lambda: any(name in names(connected) for _, name in pool.wrongly_failed),
+        limit_s=30,
+        step_s=0.02,
+    )
+    pool.network.heal()
+    for host, peer in zip(rack, connected, strict=False):
+        host.join(peer)
+    pool.run_for(5)
+    assert not [pair for pair in pool.wrongly_failed if set(pair) <= names(connected)]
 
 
 @pytest.mark.parametrize(("gap_s", "within_s"), [(0, 17), (15, 2)])

@@ -32,9 +32,20 @@ from tests.gossip.swim.hubs.bench import HubBench, recipients
 def test_death_is_delayed_unless_it_is_a_leave_or_was_suspected(roles, state, accuser, warned):
     bench = HubBench(roles)
     bench.put(2, state)
+    bench.run_for(1)
     assert recipients(Suspect, bench.receive(dead("m2", 1, accuser))) == warned
     assert bench.delays(NodeGone, 1) == ([0.5] if warned else [])
     assert bench.entry(2).is_gone
+
+
+@pytest.mark.parametrize("suspected_s", [0, 0.9])
+def test_death_is_delayed_if_the_suspicion_has_only_just_begun(suspected_s):
+    bench = HubBench("o Hoo")
+    bench.run_for(2)
+    bench.put(2, "suspect")
+    bench.run_for(suspected_s)
+    assert recipients(Suspect, bench.receive(dead("m2", 1, "m3"))) == [2]
+    assert bench.delays(NodeGone, 1) == [0.5]
 
 
 @pytest.mark.parametrize(("incarnation", "state"), [(1, "alive"), (2, "dead")])
