@@ -155,7 +155,7 @@ def test_lost_broadcast_causes_lag_until_repaired() -> None:
 
 def test_a_peer_that_was_behind_is_compared_again_soon() -> None:
     cluster = Cluster(3)
-    cluster.start_many(12, service("web"))
+    cluster.start_many(24, service("web"))
     converge(cluster, limit_s=5.0)
     cluster.run(30.0)
     writer = cluster.agents[0]
@@ -236,3 +236,33 @@ def test_external_content_differs_if_only_one_side_has_any_and_for_as_long_as_it
         for now in (10.0, 11.0):
             compared(subject, ours, theirs, now)
         assert subject.lag_s(lambda *_: False, now=12.0) == 2.0
+
+
+def test_rechecks_alternate_between_reachable_peers_and_are_limited_per_disagreement() -> None:
+    subject = ConsistencyTracker()
+    reachable = ["a", "b", "equal"]
+    subject.note_same("equal", now=0.0)
+    chosen = []
+    for second in range(7):
+        for peer in ("firewalled", "a", "b"):
+            subject.note_different(peer, [0], now=second)
+        chosen.append(subject.take_recheck(reachable))
+    assert chosen == ["a", "b", "a", "b", "a", "b", None]
+    subject.note_same("b", now=8.0)
+    subject.note_different("b", [0], now=9.0)
+    assert subject.take_recheck(reachable) == "b"
+
+
+def test_all_agents_report_agreement_soon_after_a_repair() -> None:
+    cluster = Cluster(1)
+    cluster.start_many(24, service("web"))
+    converge(cluster, limit_s=10.0)
+    cluster.network.link = Link(loss=1.0)
+    for agent in cluster.agents:
+        cluster.put(agent, service("web", 2))
+    cluster.run(0.1)
+    cluster.network.link = Link()
+    converge(cluster, limit_s=20.0)
+    assert not all(agent.replica.agrees for agent in cluster.agents)
+    cluster.run(8.0)
+    assert all(agent.replica.agrees for agent in cluster.agents)
