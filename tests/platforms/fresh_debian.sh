@@ -46,8 +46,12 @@ as_account() { sudo --user "$account" SSL_CERT_FILE=/etc/ssl/certs/ca-certificat
 check_cluster() {
     : >/tmp/cluster.log
     as_account make cluster >>/tmp/cluster.log 2>&1 &
+    deadline=$(($(date +%s) + 900))
     until grep -q Ctrl-C /tmp/cluster.log; do
-        kill -0 $! || { cat /tmp/cluster.log; exit 1; }
+        if ! kill -0 $! || [ "$(date +%s)" -gt "$deadline" ]; then
+            cat /tmp/cluster.log
+            exit 1
+        fi
         sleep 1
     done
     dig @127.0.0.4 -p 8600 +short web.service.consul | grep -x 127.0.0.2
