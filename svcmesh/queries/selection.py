@@ -64,7 +64,7 @@ class Selection(Struct, frozen=True):
         for tag in self.tags:
             if not _meets(tag, tags):
                 return f"it has the tag {tag[1:]}" if tag[:1] == "!" else f"it has no tag {tag}"
-        return "" if self._has_metadata(row) else "its metadata, or its node's, does not match"
+        return "" if self._has_metadata(row) else "its service or node metadata does not match"
 
     def excluding_checks(self, row: ServiceRow) -> list[CheckRow]:
         """Return the checks of an instance and its node that make it unhealthy for this query."""

@@ -289,7 +289,7 @@ def test_check_outside_a_service_is_not_dropped_silently(
     assert 'check "up" is ignored' in result.err
 
 
-def test_terminal_is_not_told_that_an_unknown_id_was_deregistered(run, api, monkeypatch):
+def test_unknown_id_is_not_reported_as_deregistered_on_a_terminal(run, api, monkeypatch):
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     api.answer("/v1/agent/service/deregister/web", "")
     result = run("services", "deregister", "-id=web")

@@ -38,7 +38,7 @@ def wait_for_answer(host, name, owner):
     wait_until(is_answered, what=host.agent.output)
 
 
-def test_clients_of_a_rebuilt_secondary_resolve_in_both_directions(cluster):  # noqa: F811
+def test_clients_of_a_rebuilt_secondary_resolve_in_both_directions(cluster):  # noqa: F811 -- a fixture
     s1 = cluster.first_server()
     stop(s1.agent)
     (s1.etc / "wan.hcl").write_text('gossip_wan { probe_interval = "1s" probe_timeout = "500ms" }')

@@ -2,7 +2,7 @@
 
 `relay.py` implements the broadcast tree, `hub_relay.py` a server's forwarding past firewalls, and
 `newcomers.py` the first contact with a new peer. Delivery is best effort: `anti_entropy.py` repairs
-what an agent has missed.
+any gaps.
 """
 
 from collections.abc import Callable, Sequence
@@ -181,7 +181,7 @@ class Delivery:
                 self._send(peers, rumor)
 
     def forward(self, sender: str | None, new_pages: Sequence[Page], *, now: float) -> None:
-        """Pass on new records from the peer `sender` or, if that is None, the tree."""
+        """Forward new records. `sender` is None if they came through the broadcast tree."""
         self._hub_relay.note_received(sender, new_pages, now=now)
         neighbors = [name for name in self._neighbors() if name != sender]
         if neighbors and new_pages and self._fits_datagram(new_pages):

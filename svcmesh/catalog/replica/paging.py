@@ -36,7 +36,7 @@ def next_page(
 
 
 def with_head(page: Page, head: int) -> Page:
-    """Set `Page.head`, if later writes up to `head` may have replaced some of the page's."""
+    """Set `Page.head` if later writes up to `head` may have replaced writes in the page's range."""
     has_every_write = len(page.entries) == page.through - page.after
     if page.is_external or has_every_write or head <= page.needs:
         return page

@@ -221,8 +221,8 @@ class DuplicateIds:
             return
         logger.error(
             "%s at %s is running with this node's ID, so this agent stays out of the cluster. "
-            "If the other host is gone for good, delete %s from this agent's data_dir and restart "
-            "it. Otherwise, %s",
+            "If the other host is permanently gone, delete %s from this agent's data_dir and "
+            "restart it. Otherwise, %s",
             original.name,
             original.address,
             FILE,

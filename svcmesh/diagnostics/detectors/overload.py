@@ -12,7 +12,7 @@ from svcmesh.diagnostics.redaction import redact_node
 
 class OverloadFacts(Struct, frozen=True):
     at_budget: Mapping[str, Busiest] = {}
-    """The hosts that stay at their write budget, each with what it writes most."""
+    """The hosts that stay at their write budget, and their busiest service or node."""
     is_lagging: bool = False
     """Whether this agent receives changes faster than it can apply them."""
 

@@ -177,7 +177,7 @@ class Connection(asyncio.Protocol):
             has_tokens=self._shared.has_tokens,
         )
         if peer is None:
-            # The client has reset the connection. Its requests must not pass as a Unix socket's.
+            # The client has reset the connection. Do not mistake it for a Unix socket client.
             transport.abort()
         elif self._shared.limiter.try_acquire(client):
             self._client = client

@@ -14,11 +14,11 @@ from tests.simulation.model.records import port_of
 from tests.simulation.node import Node
 
 GRADUAL_S_MAX = 60
-"""A partition that takes longer to become complete can be taken for a firewall."""
+"""A partition that takes longer to become complete can be mistaken for a firewall."""
 FAR_SIDE_S = 30
 """A rack omits the hosts beyond a partition this long after it has lost its last server."""
 ESTABLISHED_S = 90
-"""The age from which a firewall is not taken for a partition."""
+"""The age from which a firewall is not mistaken for a partition."""
 
 
 class Expectation(NamedTuple):
@@ -88,7 +88,7 @@ class PartitionSteps(FirewallSteps):
             self._expect_returned("firewall-outlasts-servers", pairs)
 
     def start_servers(self):
-        """End `lose_servers`. Unlike `start`, this leaves its expectations in force."""
+        """End `lose_servers`. Unlike `start`, this keeps the expectations of that event."""
         expectations = self._until_next_event
         for server in self._cluster.servers():
             self.start(server)

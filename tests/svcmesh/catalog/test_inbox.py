@@ -1,4 +1,4 @@
-"""Which received messages wait or are dropped, on an agent whose steps take virtual time."""
+"""Queueing and dropping of received messages, on an agent whose steps take virtual time."""
 
 import asyncio
 

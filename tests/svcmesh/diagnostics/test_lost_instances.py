@@ -1,4 +1,4 @@
-"""Which instances explain the outage of a name, and which tokens can see them."""
+"""The instances that explain the outage of a name, and their filtering by ACLs."""
 
 from asyncio import sleep
 

@@ -1,4 +1,4 @@
-"""Which lookups a server answers for an agent whose catalog has not synced yet."""
+"""The lookups that a server answers for an agent whose catalog has not synced yet."""
 
 import asyncio
 from functools import partial

@@ -1,4 +1,4 @@
-"""What a server forwards for clients behind a firewall. `test_delivery.py` has the recipients."""
+"""Records that a server forwards for clients behind a firewall. See also `test_delivery.py`."""
 
 import pytest
 from msgspec.structs import replace
