@@ -48,9 +48,7 @@ def _listener_warnings(
     config: AgentConfig, host_addresses: HostAddresses
 ) -> Iterator[ConfigWarning]:
     """Warn about each template without a listener, as for a bridge that Docker creates late."""
-    bound = {*config.dns_addrs, *config.http_addrs, *config.https_addrs}
-    bound.update(config.grpc_addrs, config.grpc_tls_addrs)
-    for path in LISTENER_PATHS:
+    for path, bound in _bound_by_setting(config).items():
         text = str(config.values.get(path, ""))
         for template, found in expand_each(text, host_addresses, at=path).items():
             if not found:
@@ -63,6 +61,25 @@ def _listener_warnings(
                     f"{path}: {template} now finds {found[0]}, on which the agent does not listen",
                     "Restart the agent",
                 )
+
+
+def _bound_by_setting(config: AgentConfig) -> dict[str, set[str]]:
+    """Return the addresses of the enabled client listeners, by the setting that they come from."""
+    ports = config.ports
+    listeners = (
+        ("addresses.dns", config.dns_addrs, ports.dns),
+        ("addresses.http", config.http_addrs, ports.http),
+        ("addresses.http", config.http_addrs, ports.eureka),
+        ("addresses.https", config.https_addrs, ports.https),
+        ("addresses.grpc", config.grpc_addrs, ports.grpc),
+        ("addresses.grpc_tls", config.grpc_tls_addrs, ports.grpc_tls),
+    )
+    bound: dict[str, set[str]] = {}
+    for path, addresses, port in listeners:
+        if port > 0:
+            setting = path if config.values.get(path) else "client_addr"
+            bound.setdefault(setting, set()).update(addresses)
+    return bound
 
 
 def _automatic_address_warning(

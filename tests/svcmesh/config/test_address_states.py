@@ -1,7 +1,9 @@
 """Detection and templates prefer usable and stable addresses, and report what they do not find."""
 
+from errno import EAFNOSUPPORT
 from ipaddress import ip_address
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -87,8 +89,33 @@ def test_other_templates_that_find_nothing_are_reported(flags):
     assert f"{ON_DOCKER} finds no address" in str(load([PRIVATE], **flags).warnings)
 
 
-@pytest.mark.parametrize(("server", "bound"), [(True, "::"), (False, "0.0.0.0")])
-def test_wildcard_bind_of_a_server_covers_its_ipv6_wan_address(server, bound):
-    config = load([PRIVATE], server=server, advertise_wan="fd00::5")
+@pytest.mark.parametrize("at_start", [[], [DOCKER]])
+@pytest.mark.parametrize("overridden", ["dns http", "dns http https grpc grpc_tls"])
+def test_client_addr_template_that_no_listener_uses_is_not_reported(overridden, at_start):
+    hcl = tuple(f'addresses {{ {name} = "127.0.0.1" }}' for name in overridden.split())
+    config = load(at_start, bind="10.0.0.5", client=f"127.0.0.1 {ON_DOCKER}", hcl=hcl)
+    assert "docker0" not in str(config.warnings)
+    assert address_warnings(config, lambda: [PRIVATE, DOCKER]) == []
+
+
+def test_template_of_one_listener_is_reported_although_another_has_its_address():
+    hcl = ('addresses { dns = "127.0.0.1 {{ GetInterfaceIP `docker0` }}" }',)
+    config = load([PRIVATE], bind="10.0.0.5", client="172.17.0.1", hcl=hcl)
+    [warning] = address_warnings(config, lambda: [PRIVATE, DOCKER])
+    assert "addresses.dns" in str(warning)
+
+
+@pytest.mark.parametrize(
+    ("flags", "socket_error", "bound"),
+    [
+        ({"server": True}, None, "::"),
+        ({"server": True}, OSError(EAFNOSUPPORT, "the kernel has no IPv6"), "0.0.0.0"),
+        ({"server": True, "serf_wan_port": -1}, None, "0.0.0.0"),
+        ({"server": False}, None, "0.0.0.0"),
+    ],
+)
+def test_wildcard_bind_covers_an_ipv6_wan_address_if_it_can_be_served(flags, socket_error, bound):
+    with patch("socket.socket", side_effect=socket_error):
+        config = load([PRIVATE], advertise_wan="fd00::5", **flags)
     assert (config.bind_addr, config.serf_wan_addr) == (bound, bound)
     assert config.advertise_addr == "10.0.0.5"
