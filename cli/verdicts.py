@@ -9,7 +9,7 @@ from typing import Final
 from dnsserver.names import CONNECT, QueryName, ServiceName
 from svcmesh.lib.golang.urls import path_segment
 
-from .client import Client, ForbiddenError, Json, NotFoundError
+from .client import Client, HttpStatusError, Json
 from .dns_names import is_remote
 
 FILTERED_HEADER: Final = "X-Consul-Results-Filtered-By-ACLs"
@@ -49,9 +49,9 @@ def fetch_verdicts(
         return None
     try:
         found, response = client.exchange("GET", f"/v1/agent/why/{path}", query)
-    except (NotFoundError, ForbiddenError):
-        # Consul and agents in coexistence mode have no verdicts. Agents of earlier releases take
-        # the path for a node name.
+    except HttpStatusError:
+        # Consul, agents in coexistence mode and agents with an incomplete catalog have no verdicts.
+        # Agents of earlier releases read the path as a node name.
         return None
     if name.datacenter and found.get("Policy"):
         return None  # Release 1.6.0 ignores `?direct`.

@@ -19,7 +19,7 @@ from svcmesh.lib.golang.urls import path_segment
 from svcmesh.routing.reasons import address_reason, check_reason, has_ip_address
 
 from ..client import CLIENT, Client, ForbiddenError, Json, NotFoundError, failing, get_agent_self
-from ..dns_names import full_name, parse_dns_name
+from ..dns_names import full_name, is_remote, parse_dns_name
 from ..errors import ApiError, CommandError
 from ..flags import command
 from ..other_datacenters import remote_instance_notes
@@ -80,7 +80,7 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
 def print_resolution(client: Client, args: Sequence[str], *, as_json: bool) -> bool:
     """Look up the name and optional record type in `args`, and print the explained response.
 
-    Return False if the name has neither an answer nor any known instance.
+    Return False if the name has no answer, and no known instance, policy or prepared query.
     """
     agent = get_agent_self(client)
     settings = agent["DebugConfig"]
@@ -96,7 +96,7 @@ def print_resolution(client: Client, args: Sequence[str], *, as_json: bool) -> b
     is_listed = True
     routing: Json = None
     notes: list[str] = []
-    verdicts = None
+    verdicts, remote_query_note = None, ""
     if (subject := as_service(parsed_name)) is not None:
         address_type = reply.q.qtype if reply.q.qtype in (A, AAAA) else None
         with failing("Error retrieving service instances"):
@@ -118,6 +118,8 @@ def print_resolution(client: Client, args: Sequence[str], *, as_json: bool) -> b
                     notes += [CACHED_ANSWER] if reply.rr else []
                 if policy:
                     notes.append(UNEXPLAINED_POLICY)
+            elif isinstance(subject, QueryName) and is_remote(client, subject):
+                remote_query_note = _describe_remote_query(client, subject)
         instances.sort(key=lambda one: (not one.is_answered, one.node, one.service_id))
     status = RCODE_NAMES.get(reply.header.rcode, str(reply.header.rcode))
     is_unsure = status == "SERVFAIL" and not any(one.is_answered for one in instances)
@@ -130,6 +132,8 @@ def print_resolution(client: Client, args: Sequence[str], *, as_json: bool) -> b
     elif isinstance(subject, QueryName) and verdicts is not None:
         notes += _query_notes(verdicts)
         notes += _notes(parsed_name, instances, status, settings)
+    elif remote_query_note:
+        notes.append(remote_query_note)
     elif is_listed:
         notes += _existence_notes(client, parsed_name, instances, status, settings)
         notes += _notes(parsed_name, instances, status, settings)
@@ -153,7 +157,8 @@ def print_resolution(client: Client, args: Sequence[str], *, as_json: bool) -> b
         "Notes": [*notes, *_cname_notes(reply, settings)],
     }  # fmt: skip
     show(found, lambda found: echo_lines(*_report_lines(found)), as_json=as_json)
-    return bool(reply.rr or instances)
+    fails_over = verdicts is not None and verdicts.fails_over
+    return bool(reply.rr or instances or routing or fails_over or remote_query_note)
 
 
 def _question(client: Client, args: Sequence[str], domain: str, settings: Json) -> tuple[str, str]:
@@ -378,8 +383,9 @@ def _notes(
     match parsed_name:
         case None if status == "REFUSED":
             yield "The name is outside the agent's domains, and no recursors are configured."
-        case QueryName(query) if status != "NXDOMAIN":
+        case QueryName(query, datacenter=datacenter) if status != "NXDOMAIN":
             path = f"/v1/query/{path_segment(query)}/explain"
+            path += f"?dc={datacenter}" if datacenter else ""
             yield f"A prepared query selects the instances: see GET {path}."
         case _:
             pass
@@ -389,11 +395,25 @@ def _notes(
         yield f"UDP responses without EDNS0 are limited to {limit} records (udp_answer_limit)."
 
 
+def _describe_remote_query(client: Client, name: QueryName) -> str:
+    """Return a note on a prepared query in another datacenter, or "" if it cannot be read."""
+    path, shape = f"/v1/query/{path_segment(name.query)}/explain", {"Query": {"Service": dict}}
+    try:
+        query = client.get(path, [("dc", name.datacenter or "")], shape)["Query"]
+    except ApiError:
+        return ""
+    return (
+        f"The prepared query selects instances of service {query['Service']['Service']}. To see "
+        f"why any are left out, run `svcmesh why {name.query}.query` on an agent in "
+        f"{name.datacenter}."
+    )
+
+
 def _query_notes(verdicts: Verdicts) -> Iterator[str]:
     if verdicts.is_filtered:
         yield f"Your ACL token cannot read all instances of service {verdicts.service}."
     elif not verdicts.instances:
-        yield f"No instance of service {verdicts.service} is registered."
+        yield f"No instance of service {verdicts.service} is registered in this datacenter."
     if verdicts.fails_over:
         yield "If no local instance matches, the query fails over to other datacenters."
 

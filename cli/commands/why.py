@@ -126,7 +126,17 @@ def _explain(client: Client, name: str, *, is_node: bool, is_service: bool) -> J
 
     `name` is read as a DNS name unless a service, instance or node has exactly that name.
     """
-    if _is_dns_name(client, name, is_node=is_node):
+    if "." in name:
+        is_dns_name = not _is_known(client, name)
+    else:
+        # Try this first, because reading a routing policy waits for the catalog to sync.
+        with suppress(CommandError, NotFoundError, ForbiddenError):
+            found = _fetch_explanation(client, name, is_node=is_node, is_service=is_service)
+            if "Instances" not in found or any(one["Answered"] for one in found["Instances"]):
+                return found
+        # A policy can answer with the instances of other services, which a service's report lacks.
+        is_dns_name = not is_node and has_policy(client, name)
+    if is_dns_name:
         settings = domain_settings(client)
         domain = display_domain(settings["DNSDomain"], settings["DNSAltDomain"])
         dns_name = full_name(client, name, domain, settings)
@@ -141,19 +151,6 @@ def _explain(client: Client, name: str, *, is_node: bool, is_service: bool) -> J
     return _explain_literal(client, name, is_node=is_node, is_service=is_service)
 
 
-def _is_dns_name(client: Client, name: str, *, is_node: bool) -> bool:
-    if "." in name:
-        return not _is_known(client, name)
-    if is_node or not has_policy(client, name):
-        return False
-    # A policy can answer with the instances of other services, which a service's report lacks.
-    try:
-        found = _fetch_explanation(client, name, is_node=False, is_service=False)
-    except (CommandError, ForbiddenError):
-        return True
-    return "Instances" in found and not any(one["Answered"] for one in found["Instances"])
-
-
 def _explain_dns_name(client: Client, name: str, parsed: ServiceName | QueryName) -> Json:
     verdicts = fetch_verdicts(client, parsed)
     if verdicts is None:
@@ -165,7 +162,9 @@ def _explain_dns_name(client: Client, name: str, parsed: ServiceName | QueryName
     if verdicts.fails_over:
         return None
     found = explain_name(client, name, verdicts)
-    if not (found["Instances"] or "Former" in found or verdicts.policy):
+    if not (found["Instances"] or "Former" in found):
+        if verdicts.policy:
+            return None  # `resolve` shows the state of each target, also in other datacenters.
         unknown = f'No current or former service named "{verdicts.service}" is known'
         raise CommandError("\n".join([unknown, *remote_instance_notes(client, verdicts.service)]))
     return found
