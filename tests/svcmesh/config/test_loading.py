@@ -244,6 +244,7 @@ def test_overriding_alt_domain_warns_that_consul_names_stop_resolving() -> None:
 def test_node_name_that_is_invalid_in_dns_causes_a_warning() -> None:
     assert "will not be discoverable via DNS" in load(node="a b").warnings[0]
     assert "will not be discoverable via DNS" in load(node="a..b").warnings[0]
+    assert "will not be discoverable via DNS" in load(node="_a").warnings[0]
     assert "discoverable" not in str(load(node="a_b").warnings)
     assert load(node="laptop.local").warnings == ()
 
