@@ -4,6 +4,8 @@ A member that is cut off declares its peers dead, and may still gossip those mes
 reconnects. The suspicions arrive at the same time or never, so the peers have had no chance to
 refute them.
 
+A leave is delayed only if another host with the same name may have sent it (`contested_names.py`).
+
 If the application names no hubs, dead messages apply at once, as in memberlist.
 """
 
@@ -14,7 +16,7 @@ from gossip.swim.context import SwimContext
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.relays import choose_hubs
 from gossip.swim.table import MemberEntry
-from gossip.types import MemberName, MemberState
+from gossip.types import Address, MemberName, MemberState
 from gossip.wire.messages import Dead, Suspect
 
 
@@ -28,11 +30,15 @@ class DelayedVerdicts:
         self._packets, self._apply = packets, apply
         self._held: dict[MemberName, Dead] = {}
 
-    def hold(self, dead: Dead, *, now: float) -> bool:
+    def hold(self, dead: Dead, *, source: Address, now: float) -> bool:
         """Delay a received message by the probe timeout. Return False if it needs no delay."""
         context = self._context
         entry = context.table.get(dead.node)
-        if entry is None or dead.incarnation < entry.incarnation or dead.from_node == dead.node:
+        if (
+            entry is None
+            or dead.incarnation < entry.incarnation
+            or _is_own_leave(dead, entry, source)
+        ):
             return False
         if dead.node in self._held:
             self._held[dead.node] = dead
@@ -57,3 +63,9 @@ class DelayedVerdicts:
     def _release(self, name: MemberName, now: float) -> None:
         # After a refutation, the message has an old incarnation and is ignored.
         self._apply(self._held.pop(name), now)
+
+
+def _is_own_leave(dead: Dead, entry: MemberEntry, source: Address) -> bool:
+    """Return True if `dead` is a leave with the member's known incarnation, or from its address."""
+    is_leave = dead.from_node == dead.node
+    return is_leave and (dead.incarnation == entry.incarnation or source == entry.address)

@@ -4,6 +4,7 @@ import shutil
 
 import pytest
 
+from gossip.swim.contested_names import CLAIM_S
 from tests.simulation import clients
 from tests.simulation.kernel.network import network
 from tests.simulation.node import FAILED, LEFT
@@ -43,6 +44,24 @@ def test_leave_of_a_duplicate_does_not_affect_the_holder(cluster, through, runs_
     c1.leave()
     for _ in cluster.during(5):
         assert s1.members(LEFT) == c2.members(LEFT) == ["c1"]
+
+
+def test_leave_of_a_duplicate_that_another_host_joined_does_not_affect_the_holder(cluster):
+    s1, c1, c2, *_ = cluster.start("s1 c1 c2 c4 c5 c6")
+    c1.register("web", 80)
+    session = c1.put("session/create", {})["ID"]
+    cluster.advance(5)
+    duplicate = start_claimant(cluster, "c9", "c1", retry_join=[s1.ip])
+    cluster.advance(2)
+    [c3] = cluster.add("c3", retry_join=[duplicate.ip])
+    c3.start()
+    cluster.advance(CLAIM_S + 15)
+
+    duplicate.begin("PUT", "agent/leave")
+    for _ in cluster.during(3, every_s=0.1):
+        assert s1.dns("web.service") == c2.dns("web.service") == HOLDER
+    assert s1.get(f"session/info/{session}")
+    cluster.wait_until(lambda: c3.dns("web.service") == HOLDER)
 
 
 def test_leave_of_a_duplicate_in_the_wan_pool_alone_does_not_affect_the_holder(cluster):

@@ -8,6 +8,7 @@ from gossip.wire.messages import (
 )
 from tests.gossip.machines import (
     ME,
+    address,
     alive,
     dead,
     of_type,
@@ -61,3 +62,21 @@ def test_delayed_death_is_refuted_unless_a_newer_one_has_replaced_it(incarnation
 @pytest.mark.parametrize(("about", "incarnation"), [("m2", 0), ("unknown", 1), (ME, 1)])
 def test_death_that_is_stale_unknown_or_local_is_not_delayed(about, incarnation):
     assert addressed(Suspect, HubBench("o Ho").receive(dead(about, incarnation, "m1"))) == []
+
+
+@pytest.mark.parametrize(
+    ("incarnation", "sender", "delays"), [(1, 3, []), (9, 2, []), (9, 3, [0.5])]
+)
+def test_leave_is_delayed_only_if_another_host_may_have_sent_it(incarnation, sender, delays):
+    bench = HubBench("o Hoo")
+    bench.receive(dead("m2", incarnation, "m2"), address(sender))
+    assert bench.delays(NodeGone, 1) == delays
+    assert bench.state(2) == "left"
+
+
+def test_member_can_refute_the_leave_of_another_host_with_its_name():
+    bench = HubBench("o Hoo")
+    assert recipients(Suspect, bench.receive(dead("m2", 9, "m2"), address(3))) == [2]
+    bench.receive(alive(2, 10))
+    bench.run_for(1)
+    assert not of_type(NodeGone, bench.effects)
