@@ -218,3 +218,44 @@ async def test_rival_is_saved_although_its_servers_name_is_not_valid_utf_8():
     await agent.see(HOLDER, replace(SECOND, name="\udcff.dc2"))
     agent.restart_guard()
     assert agent.guard.contested() == {"dc2": [("c",), ("d",)]}
+
+
+@in_virtual_time
+async def test_upgraded_server_that_meets_the_rival_first_waits_for_the_holder():
+    agent = await Server().start()
+    agent.disk.data_dir.commit({FILE: b'{"by_name": {"dc2": [["c"], ["d"]]}}'})
+    agent.restart_guard()
+    await agent.see(SECOND)
+    assert agent.guard.excluded == {SECOND.name}
+
+
+@in_virtual_time
+async def test_lost_server_of_another_datacenter_does_not_block_a_handover():
+    agent = await Server().start()
+    await agent.see(HOLDER, SECOND, server(5, "e", "dc3"))
+    agent.pool.force_leave(HOLDER.name, prune=False)
+    await agent.see(SECOND)
+    assert agent.guard.excluded == set()
+
+
+@in_virtual_time
+async def test_handover_is_not_advised_before_a_restarted_server_has_reconnected():
+    agent = await Server().start()
+    await agent.see(HOLDER, SECOND)
+    agent.restart_guard()
+    await agent.see(SECOND)
+    assert agent.guard.conflicts() == {}
+
+
+@in_virtual_time
+async def test_handover_to_a_clone_is_advised_only_during_the_outage_in_which_it_was_kept_out():
+    agent = await Server().start()
+    await agent.see(HOLDER, SECOND)
+    agent.pool.force_leave(SECOND.name, prune=False)
+    await agent.see(FAILED_HOLDER)
+    agent.guard.admit_member(replace(SECOND, name=HOLDER.name))
+    await asyncio.sleep(2 * RETRY_S)
+    assert "dc2" in agent.guard.conflicts()
+    await agent.see(HOLDER)
+    await agent.see(FAILED_HOLDER)
+    assert agent.guard.conflicts() == {}

@@ -178,3 +178,12 @@ def test_new_file_is_write_only_and_is_closed_before_it_is_verified(path):
         assert not file.readable()
         file.write(b"new")
     assert seen == [True, b"new", b"old"]
+
+
+def test_link_that_appears_at_the_temporary_path_is_not_followed(path, monkeypatch):
+    path.with_name(path.name + ".tmp").symlink_to(path)
+    # This acts as if another process had created the link again after its removal.
+    monkeypatch.setattr("pathlib.Path.unlink", lambda *_, **__: None)
+    with pytest.raises(FileExistsError), durable.replacing_file(path) as file:
+        file.write(b"new")
+    assert path.read_bytes() == b"old"
