@@ -7,7 +7,7 @@ that a loop keeps rewriting, and receivers would never get a state that the writ
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import count
 from math import inf
 from typing import Final, NamedTuple
@@ -22,6 +22,7 @@ from svcmesh.catalog.replica.broadcast import (
     OutgoingLog,
 )
 from svcmesh.catalog.replica.budget.busiest import BusiestTracker
+from svcmesh.catalog.replica.budget.early_checks import EarlyChecks
 from svcmesh.catalog.replica.budget.limits import BROADCASTS_PER_S, HOT_RECORDS_MAX, WriteBudget
 from svcmesh.catalog.replica.budget.urgent import UrgentChanges
 from svcmesh.catalog.replica.config import ReplicaConfig
@@ -66,6 +67,7 @@ class PacedLog:
         self._written_through = 0
         self._budget = WriteBudget(now=now)
         self._urgent = UrgentChanges(self._find, now=now)
+        self._early_checks = EarlyChecks(self._find)
         self._busiest = BusiestTracker()
         self._delays = Streak(pause_s=DELAYED_S)
         self._queue: deque[_Packed] = deque()
@@ -93,6 +95,8 @@ class PacedLog:
         self._budget.note_write(self._log(), entry, now=now)
         self._urgent.note_write(entry, old, sent_through=self.sent_through)
         self._busiest.note_write(entry, old, now=now)
+        if self._is_external:
+            self._early_checks.note_write(entry, old)
 
     def schedule(self, *, now: float) -> float:
         """Return when `take` is due, or infinity, and record whether that is a delay."""
@@ -110,6 +114,7 @@ class PacedLog:
             self._out.skip(self._log())
             self.copies, self._is_packing = ShortCopies(), False
             self._queue.clear()
+            self._early_checks.clear()
             self._queued_records = self._queued_bytes = 0
             self._finish_batch(now)
 
@@ -156,10 +161,18 @@ class PacedLog:
             if isinstance(rumor, Summaries):
                 self._enqueue(_Packed(rumor, records, out.announced_bytes - announced_bytes))
                 continue
+            self._enqueue_checks_for(rumor.pages[0])
             entries = rumor.pages[0].entries
             self._enqueue(_Packed(rumor, len(entries), sum(one.size_bytes for one in entries)))
             records -= len(entries)
         self._is_packing = out.has_unsent(log)
+        if not self._is_packing:
+            self._early_checks.clear()
+
+    def _enqueue_checks_for(self, page: Page) -> None:
+        checks = map(self.copies.shortest, self._early_checks.take(page))
+        for rumor in self._one_page_each(checks):
+            self._enqueue(_Packed(rumor, 0, rumor.pages[0].entries[0].size_bytes))
 
     def _enqueue(self, packed: _Packed) -> None:
         self._queue.append(packed)
@@ -206,9 +219,12 @@ class PacedLog:
         self._overtake_at = now + TICK_S
         repeated = self._overtaken if self.is_delayed(now=now) else []
         self._overtaken = [self.copies.shortest(entry) for entry in self._urgent.take(now=now)]
+        return self._one_page_each([*repeated, *self._overtaken])
+
+    def _one_page_each(self, entries: Iterable[Entry]) -> list[Pages]:
         return [
             Pages((self._page(entry.seq - 1, entry),), is_answer=False)
-            for entry in (*repeated, *self._overtaken)
+            for entry in entries
             if entry.size_bytes <= RELAYED_BYTES_MAX
         ]
 

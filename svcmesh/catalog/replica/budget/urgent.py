@@ -112,7 +112,7 @@ def _is_urgent(entry: Entry, old: Entry | None) -> bool:
 def _is_withdrawal(entry: Entry, old: Entry | None) -> bool:
     if entry.raw is None:
         return entry.key.kind in (Kind.SERVICE, Kind.NODE)
-    return _severity(entry) > _severity(old) or _loses_tag(entry, old)
+    return severity(entry) > severity(old) or _loses_tag(entry, old)
 
 
 def _loses_tag(entry: Entry, old: Entry | None) -> bool:
@@ -127,7 +127,8 @@ def _loses_tag(entry: Entry, old: Entry | None) -> bool:
             return False
 
 
-def _severity(entry: Entry | None) -> int:
+def severity(entry: Entry | None) -> int:
+    """Return 2 for a critical check, 1 for another that is not passing, and otherwise 0."""
     check = None if entry is None else entry.body
     if not isinstance(check, CheckRecord) or check.status == HealthStatus.PASSING:
         return 0

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus, Kind
+from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.budget import limits, urgent
 from svcmesh.catalog.replica.changes import ExternalNode, OwnNode
 from svcmesh.catalog.replica.config import ReplicaConfig
@@ -215,6 +216,40 @@ def test_few_external_changes_overtake_together_but_a_part_of_many_does_not(smal
         pair.register(name)
     pair.run(1)
     assert not any(pair.has_arrived(Kind.SERVICE, name) for name in "cdefghij")
+
+
+MAINTENANCE = check_of("a", CRITICAL, "_service_maintenance:")
+NEVER_HEALTHY = {
+    "new instance": ([], check_of("a", CRITICAL), service("a")),
+    "new instance on a failing node": ([], check("node", CRITICAL), service("a")),
+    "recovery": ([check_of("a", CRITICAL), service("a")], MAINTENANCE, check_of("a")),
+    "node's recovery": (
+        [check("node", CRITICAL), service("a")],
+        MAINTENANCE,
+        check("node", PASSING),
+    ),
+}
+"""What the reader has, a check that then fails, and a write that must not arrive without it."""
+
+
+@pytest.mark.parametrize("output_bytes", [1, 20_000])
+@pytest.mark.parametrize("uses_tree", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("case", NEVER_HEALTHY)
+def test_external_instance_does_not_look_healthy_while_its_updated_check_is_in_the_backlog(
+    small_budget, monkeypatch, case, uses_tree, output_bytes
+):
+    monkeypatch.setattr(urgent, "URGENT_BURST", 0)
+    known, failing, dependent = NEVER_HEALTHY[case]
+    pair = Pair(is_external=True, uses_tree=uses_tree)
+    pair.put(*known)
+    pair.loop(lambda n: pair.put(service("loop", n, padding_bytes=500)), per_s=40)
+    pair.run(1)
+    others = [service(str(n), padding_bytes=200) for n in range(MANY)]
+    pair.put(failing, dependent, *others, replace(failing, output="x" * output_bytes))
+    pair.wait_for(*body_key(dependent)[1:], within_s=3)
+    pair.run(0.1)
+    assert pair.reader.shown.rows()["external:db", Kind.CHECK, failing.id].status == CRITICAL
+    assert not pair.has_arrived(Kind.SERVICE, others[-1].id)
 
 
 def test_external_backlog_delays_neither_node_records_nor_their_long_outputs(small_budget):
