@@ -48,3 +48,21 @@ def test_listener_pauses_warns_once_and_then_serves_the_waiting_connection(caplo
     assert caplog.messages == [
         f"cannot accept connections on port {port}: {os.strerror(errno.EMFILE)}"
     ]
+
+
+def test_listener_that_is_closed_during_a_pause_does_not_resume(caplog, monkeypatch):
+    monkeypatch.setattr(accepting, "PAUSE_S", 0.02)
+    listening = Exhausted()
+    listening.bind(("127.0.0.1", 0))
+
+    async def main():
+        acceptor = Acceptor(Greeter, listening, backlog=1, logger=logging.getLogger("test"))
+        with socket.create_connection(listening.getsockname()):
+            async with asyncio.timeout(60):
+                while not listening.failures:  # noqa: ASYNC110
+                    await asyncio.sleep(0)
+            await acceptor.close()
+        await asyncio.sleep(2 * accepting.PAUSE_S)
+
+    asyncio.run(main())
+    assert (listening.fileno(), [one.name for one in caplog.records]) == (-1, ["test"])

@@ -78,7 +78,9 @@ def test_large_state_is_merged_in_batches_before_the_join_finishes() -> None:
     bench.receive(alive(3 * MERGE_BATCH_MAX - 1, 7))
     parts = [begun]
     while not of_type(PushPullFinished, parts[-1]):
+        assert bench.machine.is_merging
         parts.append(bench.step())
+    assert not bench.machine.is_merging
     assert max(len(of_type(MemberJoined, part)) for part in parts) == MERGE_BATCH_MAX
     assert len(bench.machine.members()) == 1 + len(reply.nodes)
     newer = bench.machine.member(name(3 * MERGE_BATCH_MAX - 1))

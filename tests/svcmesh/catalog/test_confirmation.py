@@ -11,7 +11,7 @@ import pytest
 from gossip.types import Address as GossipAddress
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.confirmation import endpoint, link, waiting
-from svcmesh.catalog.confirmation.messages import ConfirmRecords
+from svcmesh.catalog.confirmation.messages import CONFIRM_S, FETCH_S_MAX, ConfirmRecords
 from svcmesh.catalog.confirmation.waiting import WriteConfirmation
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
@@ -333,4 +333,25 @@ async def test_records_on_several_pages_are_confirmed_while_their_agent_keeps_wr
     pair.is_responsive.set()
     assert await confirming
     assert pair.server.replica.usage("writer").records == 101
+    await pair.close()
+
+
+@pytest.mark.parametrize(("pages", "is_confirmed"), [(50, True), (300, False)])
+@virtual.in_virtual_time
+async def test_write_behind_a_large_read_waits_a_limited_time(pages, is_confirmed) -> None:
+    pair, loop = Pair(), asyncio.get_running_loop()
+    pair.is_responsive.set()
+    pair.server._timer.close()  # Broadcasts would deliver the records too.
+    for number in range(pages):
+        pair.server.put_own(ServiceRecord(f"db{number}", "db", meta={"padding": "x" * 25_000}))
+    receive = pair.writer.receive
+    pair.writer.receive = lambda *message: loop.call_later(0.04, receive, *message)
+    reading = asyncio.create_task(pair.waiting.sync_with_leader())
+    await asyncio.sleep(0.1)
+    pair.writer.put_own(ServiceRecord("web", "web"))
+    confirming = asyncio.create_task(pair.waiting.confirm())
+    await asyncio.sleep(CONFIRM_S)
+    assert pair.server.replica.usage("writer").records == 1
+    assert (await reading, await confirming) == (is_confirmed, is_confirmed)
+    assert loop.time() <= FETCH_S_MAX
     await pair.close()

@@ -447,6 +447,19 @@ def test_sync_waits_a_limited_time_for_each_node_that_gossip_has_not_reported(
     assert agent.sync.is_ready is is_ready
 
 
+def test_pull_that_omits_nodes_of_a_partly_merged_member_list_does_not_complete_the_sync():
+    agent = Agent(is_syncing=True)
+    agent.sync.is_merging_members = lambda: True
+    agent.find_difference()
+    agent.receive_summaries(summary("x"))
+    agent.now = UNKNOWN_NODES_WAIT_S
+    agent.find_difference()
+    assert agent.receive_summaries(summary("a"), summary("x")) == wants(want("a"))
+    agent.sync.is_merging_members = lambda: False
+    agent.receive_pages(page("a", 0, 2))
+    assert not agent.sync.is_ready
+
+
 def test_pull_that_reaches_its_size_limit_does_not_complete_the_sync(monkeypatch):
     monkeypatch.setattr(anti_entropy, "PULL_MAX", 2)
     agent = Agent(is_syncing=True)

@@ -3,10 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.catalog.records import RECORD_BYTES_MAX, Kind, QueryRecord
-from svcmesh.catalog.replica.bodies import encode_body, replication_problem
+from svcmesh.catalog.records import RECORD_BYTES_MAX, CheckRecord, Kind, QueryRecord
+from svcmesh.catalog.replica.bodies import body_key, encode_body, replication_problem
 from svcmesh.catalog.replica.changes import ClockDrift, RecordChanged
 from svcmesh.catalog.replica.config import ReplicaConfig
+from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.catalog.replica.external.store import WRITERS_FACTOR
 from svcmesh.catalog.view.queries import QueryTable
@@ -352,3 +353,26 @@ def test_write_wins_over_an_old_tombstone_from_the_future_that_a_peer_received_l
     cluster.put_external(writer, "db", service("e"))
     cluster.run(0.1)
     assert late.shown.services(EXTERNAL) == {"e": 1}
+
+
+@pytest.mark.parametrize(
+    ("deleted", "is_exceeded"),
+    [
+        (RecordKey("db", Kind.CHECK, "up"), True),
+        (RecordKey("db", Kind.SERVICE, "sql"), True),
+        (RecordKey("db", Kind.NODE, ""), True),
+        (RecordKey("db", Kind.SERVICE, "other"), False),
+        (RecordKey("other", Kind.NODE, ""), False),
+    ],
+)
+def test_write_exceeds_a_future_timestamp_only_if_that_would_delete_it(deleted, is_exceeded):
+    cluster = started(1, 2, offsets_s=(0, 86_400))
+    writer, wrong = cluster.agents
+    cluster.delete_external(wrong, *deleted)
+    cluster.run(1)
+    external, check = writer.replica.external, CheckRecord("up", "", "critical", service_id="sql")
+    future = external.stamp(deleted).clock
+    cluster.put_external(writer, "db", check)
+    written = external.stamp(body_key(check, node="db")).clock
+    assert (written > future) is is_exceeded
+    assert external.highest_clock >= written

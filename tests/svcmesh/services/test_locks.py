@@ -1,0 +1,70 @@
+"""Withdrawals that overtake the requests which are waiting for the disk."""
+
+import asyncio
+from itertools import product
+
+import pytest
+
+from svcmesh.errors import UnknownServiceError
+from svcmesh.services.persistence import load_creations
+from tests.svcmesh.services.host import WRITE_S, Host, defined, now_utc, settle
+from tests.virtual import in_virtual_time
+
+WEB = defined(Port=80, Check={"TTL": "1h"}, Connect={"SidecarService": {}})
+[EXTRA_CHECK] = defined(Check={"CheckID": "extra", "TTL": "1h"}).checks
+
+REQUESTS = {
+    "register": lambda local: local.register_service(WEB),
+    "add check": lambda local: local.register_check(EXTRA_CHECK),
+    "end maintenance": lambda local: local.set_maintenance("web", None),
+    "maintenance": lambda local: local.set_maintenance("web", "work"),
+    "timed maintenance": lambda local: local.set_maintenance("web", "", ends_utc=now_utc() + 99),
+    "deregister": lambda local: local.deregister_service("web"),
+    "deregister sidecar": lambda local: local.deregister_service("web-sidecar-proxy"),
+}
+WAITING = ["register", "add check", "end maintenance"]
+WITHDRAWALS = [name for name in REQUESTS if name not in WAITING]
+
+
+async def final_state(host, finished, requests, *, pause_s):
+    """Start a request every `pause_s`, and return the IDs of what is then published and saved."""
+    local, tasks = host.start(), []
+    await local.register_service(defined())
+    await REQUESTS[finished](local)
+    for name in requests:
+        tasks.append(asyncio.create_task(REQUESTS[name](local)))
+        await asyncio.sleep(pause_s)
+    for result in await asyncio.gather(*tasks, return_exceptions=True):
+        assert isinstance(result, list | UnknownServiceError | None)
+    await settle()
+    await host.crash()
+    return {
+        "published": {*host.services, *host.checks},
+        "saved": {one.id for one in (*host.saved.services, *host.saved.checks)},
+        "numbered": {one.service_id for one in load_creations(host.disk)},
+    }
+
+
+@pytest.mark.parametrize("withdrawal", WITHDRAWALS)
+@pytest.mark.parametrize("finished", ["register", "timed maintenance"])
+@in_virtual_time
+async def test_result_is_the_same_as_if_the_earlier_requests_had_finished(
+    monkeypatch, finished, withdrawal
+):
+    for requests in product(WAITING, WAITING, [withdrawal]):
+        overlapping = await final_state(Host(monkeypatch), finished, requests, pause_s=WRITE_S / 10)
+        sequential = await final_state(Host(monkeypatch), finished, requests, pause_s=10 * WRITE_S)
+        assert overlapping == sequential, requests
+
+
+@pytest.mark.parametrize("withdrawal", WITHDRAWALS)
+@in_virtual_time
+async def test_withdrawal_is_published_while_a_registration_waits_for_the_disk(host, withdrawal):
+    local = host.start()
+    await local.register_service(WEB)
+    before = {*host.services, *host.checks}
+    requests = asyncio.gather(local.register_service(WEB), REQUESTS[withdrawal](local))
+    await asyncio.sleep(WRITE_S / 2)
+    assert {*host.services, *host.checks} != before
+    await requests
+    await host.stop()
