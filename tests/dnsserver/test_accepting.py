@@ -5,6 +5,7 @@ import errno
 import logging
 import os
 import socket
+import ssl
 
 from dnsserver import accepting
 from dnsserver.accepting import Acceptor
@@ -43,6 +44,7 @@ def test_listener_pauses_warns_once_and_then_serves_the_waiting_connection(caplo
         assert loop.time() - began_at >= FAILURES * accepting.PAUSE_S
         writer.close()
         await acceptor.close()
+        assert not acceptor._connecting
 
     asyncio.run(main())
     assert caplog.messages == [
@@ -66,3 +68,15 @@ def test_listener_that_is_closed_during_a_pause_does_not_resume(caplog, monkeypa
 
     asyncio.run(main())
     assert (listening.fileno(), [one.name for one in caplog.records]) == (-1, ["test"])
+
+
+async def test_silent_tls_client_is_disconnected_after_the_handshake_timeout():
+    listening, tls = socket.create_server(("127.0.0.1", 0)), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    acceptor = Acceptor(
+        Greeter, listening, backlog=1, logger=logging.getLogger(), tls=tls, handshake_timeout_s=0.01
+    )
+    reader, writer = await asyncio.open_connection(*listening.getsockname())
+    # The default timeout of asyncio is a minute.
+    assert await asyncio.wait_for(reader.read(), 30) == b""
+    writer.close()
+    await acceptor.close()

@@ -6,6 +6,7 @@ from itertools import product
 import pytest
 
 from svcmesh.errors import UnknownServiceError
+from svcmesh.services.locks import ServiceLocks
 from svcmesh.services.persistence import load_creations
 from tests.svcmesh.services.host import WRITE_S, Host, defined, now_utc, settle
 from tests.virtual import in_virtual_time
@@ -67,4 +68,43 @@ async def test_withdrawal_is_published_while_a_registration_waits_for_the_disk(h
     await asyncio.sleep(WRITE_S / 2)
     assert {*host.services, *host.checks} != before
     await requests
+    await host.stop()
+
+
+@in_virtual_time
+async def test_only_a_pending_removal_of_the_same_check_is_canceled():
+    locks = ServiceLocks()
+
+    async def write_check(*, removes):
+        async with locks.hold("web", "check", removes_check=removes):
+            await asyncio.sleep(1)
+
+    requests = asyncio.gather(write_check(removes=True), write_check(removes=False))
+    await asyncio.sleep(0.5)
+    assert not locks.cancel_removals("web", "other check")
+    await asyncio.sleep(1)
+    assert not locks.cancel_removals("web", "check")
+    await requests
+
+
+@in_virtual_time
+async def test_expiry_does_not_cancel_a_later_registration(host):
+    local = host.start()
+    await local.register_service(WEB)
+    expired = local.running.table["service:web"].definition
+    await asyncio.gather(
+        local.register_check(EXTRA_CHECK), local._expire(expired), local.register_service(WEB)
+    )
+    assert ("web" in host.services, "extra" in host.checks) == (True, False)
+    await host.stop()
+
+
+@in_virtual_time
+async def test_repeated_maintenance_keeps_its_reason_unless_it_was_ending(host):
+    local = host.start()
+    for reason in ("first", "second"):
+        await local.set_maintenance("", reason)
+    assert [check.notes for check in host.checks.values()] == ["first"]
+    await asyncio.gather(local.set_maintenance("", None), local.set_maintenance("", "third"))
+    assert [check.notes for check in host.checks.values()] == ["third"]
     await host.stop()

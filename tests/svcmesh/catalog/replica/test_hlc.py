@@ -83,3 +83,9 @@ def test_forgotten_peer_does_not_count_toward_drift() -> None:
     assert clocks.drift_s == -7.0
     clocks.forget("n0")
     assert clocks.drift_s == 0.0
+
+
+def test_clock_follows_a_peer_that_is_less_than_a_minute_ahead() -> None:
+    clock, ahead = HybridClock(), (MS + 59_000) * 65536
+    clock.witness(ahead)
+    assert clock.tick(wall_ms=MS) == ahead + 1
