@@ -100,11 +100,23 @@ async def test_expiry_does_not_cancel_a_later_registration(host):
 
 
 @in_virtual_time
-async def test_repeated_maintenance_keeps_its_reason_unless_it_was_ending(host):
+async def test_repeated_maintenance_keeps_its_reason_unless_it_was_ending_or_gets_an_end(host):
     local = host.start()
     for reason in ("first", "second"):
         await local.set_maintenance("", reason)
     assert [check.notes for check in host.checks.values()] == ["first"]
     await asyncio.gather(local.set_maintenance("", None), local.set_maintenance("", "third"))
     assert [check.notes for check in host.checks.values()] == ["third"]
+    await local.set_maintenance("", "timed", ends_utc=now_utc() + 1)
+    await asyncio.sleep(2)
+    assert not host.checks
+    await host.stop()
+
+
+@in_virtual_time
+async def test_canceled_registration_creates_no_instance(host):
+    local = host.start()
+    await local.register_service(defined())
+    created, _ = await asyncio.gather(local.register_service(WEB), local.deregister_service("web"))
+    assert (created, host.services) == ([], {})
     await host.stop()
