@@ -155,13 +155,15 @@ class PacedLog:
         announced_bytes = out.announced_bytes
         rumors, records = out.take_rumors(log, self._config, mode)
         room_bytes = self._config.datagram_bytes_max - ENVELOPE_BYTES
-        for page in self.copies.take_pages(log, through=out.sent_through, bytes_max=room_bytes):
+        copies = self.copies.take_pages(log, through=out.sent_through, bytes_max=room_bytes)
+        copied = {page.entries[0].key for page in copies}
+        for page in copies:
             self._enqueue(_Packed(Pages((page,), is_answer=False), 0, 0))
         for rumor in rumors:
             if isinstance(rumor, Summaries):
                 self._enqueue(_Packed(rumor, records, out.announced_bytes - announced_bytes))
                 continue
-            self._enqueue_checks_for(rumor.pages[0])
+            self._enqueue_checks_for(rumor.pages[0], copied)
             entries = rumor.pages[0].entries
             self._enqueue(_Packed(rumor, len(entries), sum(one.size_bytes for one in entries)))
             records -= len(entries)
@@ -169,9 +171,10 @@ class PacedLog:
         if not self._is_packing:
             self._early_checks.clear()
 
-    def _enqueue_checks_for(self, page: Page) -> None:
-        checks = map(self.copies.shortest, self._early_checks.take(page))
-        for rumor in self._one_page_each(checks):
+    def _enqueue_checks_for(self, page: Page, copied: set[RecordKey]) -> None:
+        """Queue the later checks that `page` needs, except those whose short copies are queued."""
+        checks = (one for one in self._early_checks.take(page) if one.key not in copied)
+        for rumor in self._one_page_each(map(self.copies.shortest, checks)):
             self._enqueue(_Packed(rumor, 0, rumor.pages[0].entries[0].size_bytes))
 
     def _enqueue(self, packed: _Packed) -> None:

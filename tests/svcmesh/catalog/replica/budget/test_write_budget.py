@@ -252,6 +252,18 @@ def test_external_instance_does_not_look_healthy_while_its_updated_check_is_in_t
     assert not pair.has_arrived(Kind.SERVICE, others[-1].id)
 
 
+def test_long_output_of_a_new_external_instance_is_sent_only_once():
+    pair = Pair(is_external=True, uses_tree=True)
+    before = pair.cluster.bytes_sent
+    pair.put(check_of("a", CRITICAL, output="x" * 8000))
+    pair.run(0.5)
+    check_bytes, before = pair.cluster.bytes_sent - before, pair.cluster.bytes_sent
+    pair.put(service("b"), check_of("b", CRITICAL, output="x" * 8000))
+    pair.run(0.5)
+    assert pair.has_arrived()
+    assert pair.cluster.bytes_sent - before < check_bytes + 4000
+
+
 def test_external_backlog_delays_neither_node_records_nor_their_long_outputs(small_budget):
     pair = Pair(is_external=True, uses_tree=False)
     pair.rewrite_many()
