@@ -378,7 +378,7 @@ class TreeRelay:
         message, lane = Relay(next(self._numbers), 0, depth, pages), lane_of(pages, self._config)
         admitted: list[_Transfer] = []
         transfers = [_Transfer(peer, message, lane, bypassed) for peer in peers]
-        if transfers and bypassed is None:
+        if transfers:
             self._started.append((now, transfers))
         for transfer in transfers:
             peer = transfer.peer

@@ -403,17 +403,17 @@ def test_root_broadcasts_a_resent_page_only_once():
     assert pool.copies[OUTSIDER] == 4
 
 
-class PoolWithSlowAgent(Pool):
-    """One agent needs `step_s` for each packet with pages, and queues them meanwhile."""
+class PoolWithSlowAgents(Pool):
+    """The agents in `slow` need `step_s` for each packet with pages, and queue them meanwhile."""
 
     def __init__(self, slow, step_s):
         super().__init__()
-        self._slow, self._step_s, self._free_at = slow, step_s, 0.0
+        self._step_s, self._free_at = step_s, dict.fromkeys(slow, 0.0)
 
     def _receive(self, sender, name, message):
-        if name == self._slow and isinstance(message, Relay):
-            self._free_at = max(self._free_at, self.clock.now) + self._step_s
-            self.clock.post_at(self._free_at, super()._receive, sender, name, message)
+        if name in self._free_at and isinstance(message, Relay):
+            self._free_at[name] = max(self._free_at[name], self.clock.now) + self._step_s
+            self.clock.post_at(self._free_at[name], super()._receive, sender, name, message)
         else:
             super()._receive(sender, name, message)
 
@@ -422,7 +422,7 @@ class PoolWithSlowAgent(Pool):
 @pytest.mark.parametrize("slow", ancestors(LEAF)[::2])
 @pytest.mark.parametrize("writer", [LEAF, OUTSIDER])
 def test_agent_that_cannot_keep_up_delays_no_other_by_a_second(slow, writer):
-    pool, sent_at = PoolWithSlowAgent(slow, 0.02), {}
+    pool, sent_at = PoolWithSlowAgents([slow], 0.02), {}
     for size in 150, 1, 1:
         sent_at |= {pool.publish(writer, 900): pool.clock.now for _ in range(size)}
         pool.clock.run_for(0.4)
@@ -431,3 +431,12 @@ def test_agent_that_cannot_keep_up_delays_no_other_by_a_second(slow, writer):
     slowest_s = max(one.get(n, inf) - at for one in others for n, at in sent_at.items())
     # Even without a slow agent, a change can wait for the root's next batch.
     assert slowest_s < 1 + 1 / ReplicaConfig().root_batch_rate_per_s
+
+
+@pytest.mark.slow
+def test_slow_child_of_a_slow_agent_is_bypassed_too():
+    slow = ancestors(LEAF)[-3:-1]
+    pool = PoolWithSlowAgents(slow, 0.02)
+    numbers = [pool.publish(OUTSIDER, 900) for _ in range(150)]
+    pool.clock.run_for(1)
+    assert set().union(*map(pool.missing, numbers)) == set(slow)
