@@ -39,6 +39,11 @@ class Values:
         self.final = {*values, *self.late}
         self.recent |= self.final
 
+    def converge(self, value):
+        """Forget all earlier values, except the late ones: TCP may still be retransmitting them."""
+        self.recent, self.may_be_unshared = set(), False
+        self.replace(value)
+
     def allow(self, *values):
         self.replace(*self.final, *values)
 
