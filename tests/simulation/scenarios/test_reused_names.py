@@ -64,6 +64,20 @@ def test_leave_of_a_duplicate_that_another_host_joined_does_not_affect_the_holde
     cluster.wait_until(lambda: c3.dns("web.service") == HOLDER)
 
 
+def test_holder_keeps_its_name_although_a_new_host_lists_the_duplicate(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    cluster.advance(15)
+    duplicate = start_claimant(cluster, "c9", "c1", retry_join=[s1.ip])
+    cluster.advance(2)
+    [c3] = cluster.add("c3", retry_join=[duplicate.ip])
+    c3.start()
+    cluster.advance(30)
+
+    c1.register("web", 80)
+    cluster.advance(1)
+    assert s1.dns("web.service") == c1.dns("web.service") == HOLDER
+
+
 def test_leave_of_a_duplicate_in_the_wan_pool_alone_does_not_affect_the_holder(cluster):
     s1, t1 = cluster.start("s1 t1", services=[{"name": "web", "port": 80}])
     cluster.advance(30)

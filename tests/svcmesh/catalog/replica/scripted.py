@@ -112,10 +112,11 @@ class Agent:
         return [effect for effect in self.effects if isinstance(effect, kind)]
 
     def lose_name(self):
-        """Let peer a report that the member "holder" has the local node ID."""
+        """Let all peers, and peer a last, report that the member "holder" has the local node ID."""
         self.replies["a"] = Contested("id", "holder")
         for _ in range(2):
-            self.receive(self.replies["a"])
+            for peer in sorted(self.replies, reverse=True):
+                self.receive(self.replies["a"], peer=peer)
             self.run(2.01)
 
     def serves_own_records(self):

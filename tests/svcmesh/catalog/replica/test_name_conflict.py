@@ -63,3 +63,20 @@ def test_conflict_ends_early_if_the_reporter_replies_or_the_holder_fails(
     tracker.handle_timer(now=200)
     getattr(tracker, event)(name, now=201)
     assert tracker.deadline_at is None
+
+
+@pytest.mark.parametrize(
+    ("accepting", "age_s", "failed", "is_lost"),
+    [("a", 50, "", False), ("a", 60, "", True), ("a", 0, "a", True), ("reporter", 0, "", True)],
+)
+def test_agent_yields_only_if_most_peers_reject_it(tracker, accepting, age_s, failed, is_lost):
+    tracker.handle_answer(accepting, now=100 - age_s)
+    tracker.handle_death(failed, now=100)
+    assert report(tracker, 100, 102) == [False, is_lost]
+
+
+def test_agent_in_a_large_pool_yields_before_all_peers_have_rejected_it(tracker):
+    for number in range(100):
+        tracker.handle_answer(f"peer{number}", now=99)
+    yields = [tracker.handle_conflict(TAKEN, f"peer{n}", now=100 + n) for n in range(5)]
+    assert yields == [False, False, False, False, True]
