@@ -12,6 +12,7 @@ from gossip.swim.piggyback import packet_room_bytes
 from gossip.types import Address, MemberName
 from gossip.wire.messages import Ack, Alive, Ping, Suspect
 from tests.gossip.machines import (
+    ME,
     VSN,
     Bench,
     Sent,
@@ -104,6 +105,19 @@ def test_rumors_go_to_suspect_and_recently_dead_members_but_not_to_left_ones() -
     bench.receive(dead(name(3), 1, "m3"))
     targets = {p.to for p in sent(bench.run_for(2))}
     assert targets == {address(1), address(2)}
+
+
+@pytest.mark.parametrize("accusation", [suspect, dead])
+def test_small_side_of_a_partition_gets_every_rumor_in_the_first_round(accusation):
+    bench = Bench(members=8, swim=NO_PROBES)
+    for number in range(3, 9):
+        bench.receive(accusation(name(number), 1, "m1"))
+    for incarnation in range(2, 12):
+        bench.run_for(1)
+        bench.receive(suspect(ME, incarnation, "m8"))
+        targets = {p.to for p in sent(bench.run_for(0.1))}
+        assert {address(1), address(2)} < targets
+        assert len(targets) == 3
 
 
 def test_the_dead_get_rumors_for_thirty_seconds_only() -> None:
