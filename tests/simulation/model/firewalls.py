@@ -84,7 +84,7 @@ class FirewallSteps(ReturnSteps):
     def _expect_instances(self, change, ports):
         def has_all(agent):
             # A DNS response over UDP has only a few of the instances.
-            entries = agent.http("GET", f"health/service/{SERVICE}?routed&stale").json or ()
+            entries = agent.http("GET", f"health/service/{SERVICE}?routed&stale&passing").json or ()
             return {entry["Service"]["Port"] for entry in entries} == set(ports.values())
 
         self._expect(change, ports, has_all)

@@ -73,6 +73,8 @@ class ReuseSteps(PartitionSteps):
         new.settings["services"] = records.configured_services(new, state.names)
         if cluster.security:
             cluster.security.enroll(new)
+            # Restoring an earlier snapshot would delete the new host's token.
+            self._snapshots.clear()
         new.start()
         self._address_reused_at[new] = cluster.now
         cluster.advance(JOIN_S)
