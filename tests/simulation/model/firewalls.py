@@ -84,8 +84,9 @@ class FirewallSteps(ReturnSteps):
     def _expect_instances(self, change, ports):
         def has_all(agent):
             # A DNS response over UDP has only a few of the instances.
-            entries = agent.http("GET", f"health/service/{SERVICE}?routed&stale&passing").json or ()
-            return {entry["Service"]["Port"] for entry in entries} == set(ports.values())
+            entries = agent.http("GET", f"health/service/{SERVICE}?routed&stale").json or ()
+            healthy = (one for one in entries if one["Checks"][0]["Status"] == "passing")
+            return {entry["Service"]["Port"] for entry in healthy} == set(ports.values())
 
         self._expect(change, ports, has_all)
 
