@@ -4,7 +4,7 @@ A member that is cut off declares its peers dead, and may still gossip those mes
 reconnects. The suspicions arrive at the same time or never, so the peers have had no chance to
 refute them.
 
-A leave is delayed only if another host with the same name may have sent it (`contested_names.py`).
+A leave is delayed only if a host with the same name may have sent it (`swim/contested_names.py`).
 
 If the application names no hubs, dead messages apply at once, as in memberlist.
 """
