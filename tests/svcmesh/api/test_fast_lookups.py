@@ -16,6 +16,7 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.http.connection import PIPELINE_BATCH, Connection
 from svcmesh.net.http.responses import COMPRESS_INLINE_BYTES_MAX
+from svcmesh.net.http.singleflight import RETAIN_S
 from svcmesh.telemetry.metrics import Series
 from tests.builders import new_acl_resolver, new_http_api
 from tests.sampling import sampled
@@ -236,9 +237,12 @@ async def test_lookup_that_consul_may_have_to_answer_takes_the_regular_path():
 
 @pytest.mark.parametrize("is_fast", [True, False])
 @pytest.mark.parametrize(("query", "expected"), [("", [False, True]), ("?index=1", [True])])
+@in_virtual_time
 async def test_instances_are_cached_only_if_read_again_or_watched(is_fast, query, expected):
     client = Client(client_for_web()[0], is_fast=is_fast)
     caches = client.api._catalog_cache, client.api.endpoints.reads.fragments
     for is_cached in expected:
         await client.get(WEB + query)
         assert [cache._size_bytes > 0 for cache in caches] == [is_cached] * 2
+        # If the process stalls during a build, the next request shares that response.
+        await asyncio.sleep(2 * RETAIN_S)
