@@ -262,9 +262,9 @@ def test_short_copies_do_not_replace_the_other_records_of_a_write():
     writer.put_db(FAILED)
     writer.sent()
     others = [
-        service("a"),
         replace(FAILED, output="y" * 2000),
         check("fits", HealthStatus.CRITICAL, "x" * 500),
+        service("a"),
     ]
     writer.put_db(*others, new := replace(FAILED, id="new"))
     copy, *whole = writer.sent_bodies()
