@@ -61,7 +61,7 @@ def test_listener_that_is_closed_during_a_pause_does_not_resume(caplog, monkeypa
         acceptor = Acceptor(Greeter, listening, backlog=1, logger=logging.getLogger("test"))
         with socket.create_connection(listening.getsockname()):
             async with asyncio.timeout(60):
-                while not listening.failures:  # noqa: ASYNC110
+                while not listening.failures:  # noqa: ASYNC110 -- the socket has no event
                     await asyncio.sleep(0)
             await acceptor.close()
         await asyncio.sleep(2 * accepting.PAUSE_S)

@@ -112,7 +112,7 @@ class Agent:
         return [effect for effect in self.effects if isinstance(effect, kind)]
 
     def lose_name(self):
-        """Let all peers, and peer a last, report that the member "holder" has the local node ID."""
+        """Let all peers report that the member "holder" has the local node ID. Peer "a" is last."""
         self.replies["a"] = Contested("id", "holder")
         for _ in range(2):
             for peer in sorted(self.replies, reverse=True):

@@ -124,7 +124,7 @@ def test_record_that_is_too_large_to_relay_is_only_announced(writer):
     assert notice.pages[0].delay.sent_through == announcement.summaries[0].through == 11
 
 
-def test_writer_that_waits_for_its_budget_says_so_about_twice_a_second(writer):
+def test_writer_that_waits_for_its_budget_sends_a_notice_about_twice_a_second(writer):
     writer.write(service("large", padding_bytes=20_000))
     writer.run()
     writer.write(*pages_of_services(10))
@@ -162,7 +162,7 @@ def test_burst_does_not_shrink_during_a_removal_but_only_after_a_pause(monkeypat
     assert writer.out.is_delayed(now=writer.now)
 
 
-def test_occasional_write_of_one_record_is_never_taken_for_a_loop(writer):
+def test_occasional_write_of_one_record_is_not_treated_as_a_loop(writer):
     for port in range(2 * limits.HOT_WRITES):
         writer.write(service("app", port, padding_bytes=20_000))
         writer.run()

@@ -229,7 +229,7 @@ NEVER_HEALTHY = {
         check("node", PASSING),
     ),
 }
-"""What the reader has, a check that then fails, and a write that must not arrive without it."""
+"""The initial records, a check that then fails, and a write that must not arrive before it."""
 
 
 @pytest.mark.parametrize("output_bytes", [1, 20_000])
