@@ -90,8 +90,6 @@ INTEROP_WORKERS := $(shell unshare --net true 2>/dev/null && echo 4 || echo 0)
 
 # Debian installs servers in /usr/sbin, which is not in an ordinary user's PATH.
 interop programs nightly: export PATH := $(abspath $(BIN)):$(PATH):/usr/sbin
-# Turn off the update checks of HashiCorp's programs.
-interop: export CHECKPOINT_DISABLE := 1
 
 interop: $(INSTALLED)  ## Test against real programs. Tests whose programs are unavailable are skipped and listed.
 	-@$(MAKE) --no-print-directory programs

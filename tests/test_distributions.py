@@ -13,6 +13,7 @@ import pytest
 from dnslib import DNSRecord
 
 from svcmesh import __version__
+from tests.environment import download_environment
 from tests.interop.processes import Child, fetch, killed_on_exit, wait_until
 from tests.networks import OWN_ADDRESS
 
@@ -23,7 +24,9 @@ PIP = (sys.executable, "-m", "pip")
 
 
 def run(*command: str | Path, cwd: Path) -> str:
-    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True)
+    done = subprocess.run(
+        command, cwd=cwd, env=download_environment(), capture_output=True, text=True
+    )
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 

@@ -1,10 +1,8 @@
 """Fixtures: a stub of the agent's HTTP API, and an in-process runner for CLI commands."""
 
 import json
-import os
 import signal
 import threading
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler
@@ -114,21 +112,9 @@ def api() -> Iterator[StubApi]:
 
 
 @pytest.fixture
-def utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Set the local time zone to UTC."""
-    with monkeypatch.context() as patch:
-        patch.setenv("TZ", "UTC")
-        time.tzset()
-        yield
-    time.tzset()
-
-
-@pytest.fixture
 def run(
     capsysbinary: pytest.CaptureFixture[bytes], monkeypatch: pytest.MonkeyPatch, api: StubApi
 ) -> Iterator[Run]:
-    for name in [name for name in os.environ if name.startswith(("SVCMESH_", "CONSUL_"))]:
-        monkeypatch.delenv(name)
     monkeypatch.setenv("CONSUL_HTTP_ADDR", api.address)
 
     def run_command(*args: str) -> Result:

@@ -4,8 +4,6 @@ import pytest
 
 from cli.times import age, since
 
-pytestmark = pytest.mark.usefixtures("utc")
-
 NOW = datetime(2026, 3, 5, 12, 0, 0, tzinfo=UTC)
 
 

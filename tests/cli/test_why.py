@@ -7,8 +7,6 @@ import pytest
 
 from tests.cli.conftest import Run, StubApi
 
-pytestmark = pytest.mark.usefixtures("utc")
-
 FOUND = {
     "Node": "n7",
     "Status": "failed",

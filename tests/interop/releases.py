@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.environment import download_environment
 from tests.interop.processes import require_program
 
 ROOT = Path(__file__).parents[2]
@@ -72,8 +73,8 @@ def _build(commit: str, clone: Path) -> None:
         # Share the interpreter and the dependencies that `make dist` has cached.
         (ROOT / "build").mkdir(exist_ok=True)
         (clone / "build").symlink_to(ROOT / "build")
-        subprocess.run(["make", "-C", clone, "deb"], check=True)
+        subprocess.run(["make", "-C", clone, "deb"], check=True, env=download_environment())
     else:
         # Up to 1.1.0, the package used the system's Python.
         build = [clone / "packaging/debian/build.sh", sys.executable, clone / "dist"]
-        subprocess.run(build, check=True)
+        subprocess.run(build, check=True, env=download_environment())

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.environment import download_environment
 from tests.interop.machines import SYSTEMD, Machine, boot_machine
 from tests.interop.packaged_cluster import Host, connect
 from tests.interop.processes import require_program, wait_until
@@ -35,7 +36,7 @@ def resolved_package(cache: Path) -> Path:
     if not package.exists():
         with tempfile.TemporaryDirectory(dir=cache) as folder:
             download = ["apt-get", "download", f"systemd-resolved={version}"]
-            if subprocess.run(download, cwd=folder).returncode:
+            if subprocess.run(download, cwd=folder, env=download_environment()).returncode:
                 pytest.skip(
                     f"systemd-resolved {version} is not installed, and cannot be downloaded"
                 )

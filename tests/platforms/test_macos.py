@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.environment import download_environment
 from tests.interop.processes import Child, fetch, require_program, wait_until
 
 pytestmark = pytest.mark.platforms
@@ -113,5 +114,5 @@ def test_every_dependency_has_a_release_with_a_wheel(platform, python, tmp_path)
     command = [sys.executable, "-m", "pip", "install", "--dry-run", f"--target={tmp_path}"]
     command += ["--only-binary=:all:", f"--platform={platform}", f"--python-version={python}"]
     command += project["dependencies"] + project["optional-dependencies"]["template"]
-    done = subprocess.run(command, capture_output=True, text=True)
+    done = subprocess.run(command, env=download_environment(), capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
