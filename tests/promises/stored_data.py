@@ -53,6 +53,11 @@ WRITES = [
     ("c1", "PUT agent/check/register", {"Name": "disk", **PASSING}),
     (
         "c1",
+        "PUT agent/service/register",
+        {"Name": "queue", "Port": 5672, "Check": {"Tag": "primary", "TTL": "87600h"}},
+    ),
+    (
+        "c1",
         "PUT catalog/register",
         {"Node": "legacy", "Address": "127.0.0.77", "Service": {"Service": "mail", "Port": 25}},
     ),
