@@ -44,6 +44,7 @@ from svcmesh.api.components import AclReplicationStatus
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.failure_streak import FailureStreak
+from svcmesh.lib.loop.steps import Steps
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.rpc import (
     AllowedCallers,
@@ -59,7 +60,6 @@ from svcmesh.store.forwarding.forwarder import for_rpc, wait_limit_s
 from svcmesh.store.results import StoreError
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclDelete, AclSet
-from svcmesh.store.state.steps import Steps
 from svcmesh.store.store import ConsistentStore
 
 logger = logging.getLogger("acl")

@@ -21,6 +21,8 @@ from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.services.local import LocalState
 from svcmesh.services.persistence import load_persisted
+from svcmesh.store.forwarding.client import StoreClient
+from svcmesh.store.state.reads import SessionGet
 from svcmesh.store.store import ConsistentStore
 
 logger = logging.getLogger("agent")
@@ -71,13 +73,17 @@ def log_acl_problems(facts: DiagnosticsCollector, node_name: str) -> None:
         logger.warning("%s", format_problem(problem))
 
 
+async def has_session(store: StoreClient, session_id: str) -> bool:
+    return (await store.query(SessionGet(session_id))).value is not None
+
+
 def query_maintenance(
     catalog: Catalog, store: ConsistentStore, resolver: AclResolver | None
 ) -> Iterator[Coroutine[Any, Any, None]]:
     """Yield the work with which an agent keeps the stored prepared queries up to date."""
     # Imported lazily: many agents need neither.
     if (server := store.server) is not None:
-        from svcmesh.queries.session_bound import BoundQueries
+        from svcmesh.agent.session_bound import BoundQueries
 
         yield BoundQueries(catalog.view, catalog, store.service, server).run()
     if resolver is not None:

@@ -14,6 +14,7 @@ from svcmesh.api.common.authorization import authorizer_of, result_filter_of
 from svcmesh.api.common.store_reads import query_store
 from svcmesh.api.components import Call
 from svcmesh.lib.golang.formats import format_rfc3339
+from svcmesh.lib.loop.steps import Steps
 from svcmesh.lib.loop.time_slicing import collect, run_sliced
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import Response
@@ -21,7 +22,6 @@ from svcmesh.net.http.responses import json_response
 from svcmesh.store.results import ReadResult
 from svcmesh.store.state.folders import COUNTED_MAX, ListingRow, add_to_folder, folder_of
 from svcmesh.store.state.reads import KvFolder, Query
-from svcmesh.store.state.steps import Steps
 
 KEYS_PER_STEP: Final = 100
 

@@ -1,6 +1,7 @@
 """Finds the instances that a name without an answer selects, or last selected. No I/O.
 
-`absence.py` decides whether the name has an outage. These instances supply its causes and start.
+`routing/absence.py` decides whether the name has an outage. These instances supply its causes and
+start.
 """
 
 from collections.abc import Generator, Iterable, Sequence

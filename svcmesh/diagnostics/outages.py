@@ -1,4 +1,4 @@
-"""Finds the names that clients ask for, but that have no answer, and asks `absence.py` why.
+"""Finds the names that clients ask for, but that have no answer, and asks `routing/absence.py` why.
 
 The lookup statistics only nominate names (`lookups/demand.py`). Each is then resolved in this
 agent's catalog, so an outage ends with its repair, and not with the next report of a client.
@@ -20,16 +20,6 @@ from svcmesh.catalog.view.departures import TOGETHER_S
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX
-from svcmesh.diagnostics.absence import (
-    Absence,
-    are_targets_withdrawn,
-    best_known,
-    classify,
-    instances_of,
-    is_outdated,
-    lacking_targets,
-    local_targets,
-)
 from svcmesh.diagnostics.detectors.routing import blamed_for
 from svcmesh.diagnostics.lookups.demand import local_selector, own_departure, prepared_query
 from svcmesh.diagnostics.lookups.messages import AskedName
@@ -41,6 +31,16 @@ from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.time_slicing import TimeSlicer, collect, run_sliced
 from svcmesh.queries.execution import QueryEngine
 from svcmesh.queries.selection import Selection
+from svcmesh.routing.absence import (
+    Absence,
+    are_targets_withdrawn,
+    best_known,
+    classify,
+    instances_of,
+    is_outdated,
+    lacking_targets,
+    local_targets,
+)
 from svcmesh.routing.names import split_name
 from svcmesh.routing.router import UNRESTRICTED, Routed, Router, Rows
 from svcmesh.routing.selectors import Selector

@@ -21,7 +21,7 @@ class Severity(StrEnum):
     WARNING = "warning"
     """Nothing is unavailable yet."""
     WITHDRAWN = "withdrawn"
-    """A name that is still looked up has no answer, because of planned work (`absence.py`)."""
+    """Planned work left a name that is still looked up without an answer (`routing/absence.py`)."""
     MAINTENANCE = "maintenance"
     """Unavailable because an operator enabled maintenance mode, or scaled a service to zero."""
 

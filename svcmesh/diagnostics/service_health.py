@@ -14,9 +14,9 @@ from svcmesh.catalog.view.maintenance import is_in_maintenance
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.sidecars import served_instances
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.diagnostics.absence import is_first_start
 from svcmesh.diagnostics.outages import Unanswered
 from svcmesh.lib.loop.time_slicing import run_sliced
+from svcmesh.routing.absence import is_first_start
 from svcmesh.routing.router import UNRESTRICTED, Router
 from svcmesh.routing.selectors import is_healthy
 

@@ -24,6 +24,7 @@ from svcmesh.cluster.wan.errors import NoPathError
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import parse_duration
 from svcmesh.lib.loop.bounded_dict import BoundedDict
+from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.queries.definition import QueryError
@@ -33,7 +34,6 @@ from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
 from svcmesh.queries.selection import Selection, nearest_first
 from svcmesh.routing.answers import instance_answer
-from svcmesh.store.state.steps import run_to_completion
 
 SORTED_MAX: Final = 64
 """Size of the LRU cache of pools that are sorted by round-trip time."""

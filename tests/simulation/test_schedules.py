@@ -2,7 +2,7 @@
 
 import pytest
 
-from svcmesh.diagnostics.absence import Absence
+from svcmesh.routing.absence import Absence
 from tests.simulation.model.runner import run_schedule
 
 SCHEDULES = {

@@ -2,27 +2,21 @@
 
 from collections.abc import Iterator, Sequence
 
-from msgspec import Struct
-
+from dnsserver.recursion import Failure
+from gossip.types import Address
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Severity, Subject
+from svcmesh.dns.server import DnsFacts
 
 
-class DnsFacts(Struct, frozen=True):
-    """The state of one agent's DNS recursors."""
-
-    recursors: int = 0
-    """The number of configured recursors."""
-    dead_recursors: Sequence[Cause] = ()
-    """Recursors that do not respond, each with its error."""
-    looping_recursors: Sequence[Cause] = ()
-    """Recursors that forward queries back to this agent."""
-    unresolved_host: str = ""
-    """A CNAME target that a client recently got without an address, for lack of recursors."""
+def _causes(failures: Sequence[Failure]) -> list[Cause]:
+    return [
+        Cause(f"{Address(*one.address)}: {one.reason}", since_utc=one.since_utc) for one in failures
+    ]
 
 
 def dns_problems(facts: DnsFacts, name: str) -> Iterator[Problem]:
     """Yield the DNS recursor problems of the agent on node `name`."""
-    dead, looping = facts.dead_recursors, facts.looping_recursors
+    dead, looping = _causes(facts.dead_recursors), _causes(facts.looping_recursors)
     all_failed = len(dead) + len(looping) >= facts.recursors
     if facts.unresolved_host and not facts.recursors:
         yield ProblemSource(Subject.DNS, name).problem(

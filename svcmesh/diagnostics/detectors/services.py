@@ -32,12 +32,12 @@ from svcmesh.catalog.view.maintenance import is_in_maintenance, is_planned, main
 from svcmesh.catalog.view.rows import SERF_CHECK_ID, CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.sidecars import served_instances
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.diagnostics.absence import is_first_start
 from svcmesh.diagnostics.failure_cause import ANNOUNCED_STOP, FailureCause
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
 from svcmesh.diagnostics.references import addresses_in, services_named
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.time_slicing import run_sliced
+from svcmesh.routing.absence import is_first_start
 from svcmesh.services.checks.output_summary import normalize_cause, summarize_output
 
 CAUSES_MAX: Final = 5

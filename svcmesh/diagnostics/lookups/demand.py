@@ -16,13 +16,13 @@ from svcmesh.catalog.view.change_entries import Delay
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.departures import Departure, latest
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.diagnostics.absence import best_known, departure_of, departure_of_query, local_targets
 from svcmesh.diagnostics.lookups.counts import Protocol
 from svcmesh.diagnostics.lookups.messages import ASKED_NAMES_MAX, AskedName
 from svcmesh.diagnostics.lookups.names import QUERY_SUFFIX, bypass_suffix
 from svcmesh.diagnostics.lookups.table import Result, Row
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryEngine, QueryNotFoundError
+from svcmesh.routing.absence import best_known, departure_of, departure_of_query, local_targets
 from svcmesh.routing.selectors import Selector
 
 REPORT_DELAY_S: Final = 30

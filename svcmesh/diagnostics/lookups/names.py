@@ -20,12 +20,6 @@ from svcmesh.catalog.view.departures import Departure
 from svcmesh.catalog.view.health import instance_status, is_passing
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.diagnostics.absence import (
-    departure_of,
-    departure_of_query,
-    local_targets,
-    reason_to_report,
-)
 from svcmesh.diagnostics.lookups.counts import (
     CONNECT_PATHS,
     QUERY_PATH,
@@ -41,6 +35,12 @@ from svcmesh.net.http.routing import split_target
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryEngine, QueryNotFoundError
 from svcmesh.queries.selection import Selection
+from svcmesh.routing.absence import (
+    departure_of,
+    departure_of_query,
+    local_targets,
+    reason_to_report,
+)
 from svcmesh.routing.evaluation import local_services, stages_of
 from svcmesh.routing.selectors import Selector
 

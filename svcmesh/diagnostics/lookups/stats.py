@@ -16,7 +16,6 @@ from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.departures import Departure
 from svcmesh.config import AgentConfig
-from svcmesh.diagnostics.absence import best_known
 from svcmesh.diagnostics.lookups.demand import find_asked_names
 from svcmesh.diagnostics.lookups.messages import (
     ASKED_NAMES_MAX,
@@ -36,6 +35,7 @@ from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.rpc import Address, Rpc, RpcMethods, RpcPool, call_any
 from svcmesh.queries.execution import QueryEngine
+from svcmesh.routing.absence import best_known
 
 if TYPE_CHECKING:
     from svcmesh.diagnostics.lookups.serving import LookupServer

@@ -14,6 +14,7 @@ from msgspec import Struct, field
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.callbacks import resolve_future
+from svcmesh.lib.loop.steps import Steps
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.lib.loop.watches import Watch
@@ -24,7 +25,6 @@ from svcmesh.store.state import CommandError, Topic
 from svcmesh.store.state.queries import RUNNERS
 from svcmesh.store.state.reads import AnyQuery, Found, Query
 from svcmesh.store.state.request import Result
-from svcmesh.store.state.steps import Steps
 
 if TYPE_CHECKING:
     from svcmesh.store.server.server import StoreServer

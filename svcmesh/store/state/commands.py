@@ -17,6 +17,7 @@ from svcmesh.acl.authorizer import (
 from svcmesh.acl.join_tokens import JoinTokenRecord
 from svcmesh.acl.records import GLOBAL_READ_ONLY, Role, Token, decode_record_untrusted, newer_field
 from svcmesh.errors import DecodeError, SvcmeshError
+from svcmesh.lib.loop.steps import Steps
 from svcmesh.net.rpc.packing import Packed, pack, typed_decoder
 from svcmesh.store.state import cluster_version
 from svcmesh.store.state.cluster_version import VersionedFeature, value_features
@@ -29,7 +30,6 @@ from svcmesh.store.state.operations import (
 from svcmesh.store.state.records import Session
 from svcmesh.store.state.request import Result, StoreRequest
 from svcmesh.store.state.sessions import SessionTable
-from svcmesh.store.state.steps import Steps
 
 RESTORED_INDEX_MAX: Final = 2**62
 """A higher index cannot result from real writes, and would leave too few indexes for new ones."""

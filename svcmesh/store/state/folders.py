@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from svcmesh.lib.loop.steps import Steps
 from svcmesh.store.state.key_audit import KeyAudit
 from svcmesh.store.state.records import KvEntry
-from svcmesh.store.state.steps import Steps
 
 if TYPE_CHECKING:
     from svcmesh.store.state.keys import KeySpace

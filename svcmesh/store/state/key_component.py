@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Any
 
+from svcmesh.lib.loop.steps import Steps
 from svcmesh.store.state.commands import (
     Handler,
     KvCas,
@@ -20,7 +21,6 @@ from svcmesh.store.state.component import Head, SharedState
 from svcmesh.store.state.locking import KeyWriter
 from svcmesh.store.state.operations import TransactionResult
 from svcmesh.store.state.sequences import SequenceCounters, sequence_key
-from svcmesh.store.state.steps import Steps
 from svcmesh.store.state.transactions import run_transaction
 
 

@@ -3,11 +3,11 @@
 import re
 from typing import Final, NamedTuple
 
+from svcmesh.lib.loop.steps import Steps
 from svcmesh.store.state.key_audit import KeyAudit
 from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.recent_keys import CHANGED, CREATED, DELETED, KEYS_PER_STEP
 from svcmesh.store.state.records import CREATE_INDEX, KvEntry, Row
-from svcmesh.store.state.steps import Steps
 
 KEYS_MAX: Final = 1000
 """Only the most recently changed of the matching keys are examined."""

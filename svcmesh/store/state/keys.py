@@ -1,7 +1,7 @@
 """The KV store's data: sorted entries, tombstones and a bounded change history.
 
-Operations on many keys run incrementally (`steps.py`). A large recursive delete first hides the
-keys, and `clean_up` then removes them gradually. Readers see it as one atomic change.
+Operations on many keys run incrementally (`lib/loop/steps.py`). A large recursive delete first
+hides the keys, and `clean_up` then removes them gradually. Readers see it as one atomic change.
 """
 
 from bisect import bisect_left
@@ -15,12 +15,12 @@ from weakref import WeakSet
 from msgspec import Struct
 from sortedcontainers import SortedList
 
+from svcmesh.lib.loop.steps import Steps, sort_in_steps
 from svcmesh.net.rpc.packing import has_raw_text
 from svcmesh.store.state.iterator import SnapshotIterator
 from svcmesh.store.state.prefixes import PrefixIndex, PrefixIndexes
 from svcmesh.store.state.records import CREATE_INDEX, MODIFY_INDEX, SESSION, KvEntry, Row
 from svcmesh.store.state.spans import MANY, Span, after, below, folded, prefixes_of
-from svcmesh.store.state.steps import Steps, sort_in_steps
 from svcmesh.store.state.table import RowTable
 
 TOMBSTONES_MAX: Final = 65_536

@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 from msgspec import structs
 
 from svcmesh.errors import DecodeError
+from svcmesh.lib.loop.steps import Steps, run_to_completion
 from svcmesh.lib.loop.watches import Watch, WatchRegistry
 from svcmesh.store.state.cluster_version import KEY_AUDIT_KEY
 from svcmesh.store.state.commands import (
@@ -44,7 +45,6 @@ from svcmesh.store.state.snapshot import (
     encode_state,
 )
 from svcmesh.store.state.spans import MANY, prefixes_of
-from svcmesh.store.state.steps import Steps, run_to_completion
 
 RESTORE_BYTES_MAX: Final = 4 * 1024 * 1024 * 1024
 RESTORE_IDLE_MS: Final = 600_000

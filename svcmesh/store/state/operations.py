@@ -12,8 +12,8 @@ from svcmesh.acl.authorizer import (
     RequiredPrefixAccess,
     Resource,
 )
+from svcmesh.lib.loop.steps import Steps, filter_in_steps
 from svcmesh.store.state.records import Row
-from svcmesh.store.state.steps import Steps, filter_in_steps
 
 _WRITES: Final = frozenset({"set", "cas", "lock", "unlock", "delete", "delete-cas", "delete-tree"})
 

@@ -6,6 +6,7 @@ Results consist of msgpack types, because a server may return them to another ag
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from svcmesh.lib.loop.steps import Steps
 from svcmesh.store.state import reads
 from svcmesh.store.state.autopilot_component import AutopilotComponent
 from svcmesh.store.state.commands import CommandError
@@ -19,7 +20,6 @@ from svcmesh.store.state.operations import TransactionResult
 from svcmesh.store.state.reads import Found
 from svcmesh.store.state.recent_keys import RecentKeys, find_recent_changes
 from svcmesh.store.state.records import PackedSession, Row
-from svcmesh.store.state.steps import Steps
 from svcmesh.store.state.transactions import run_transaction
 
 REVISIONS_BYTES_MAX: Final = 4 * 1024 * 1024

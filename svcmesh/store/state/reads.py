@@ -17,6 +17,7 @@ from svcmesh.acl.authorizer import (
     RequiredPrefixAccess,
     Resource,
 )
+from svcmesh.lib.loop.steps import Steps, filter_in_steps
 from svcmesh.services.definitions.config_entries import ALL
 from svcmesh.store.state.component import MESH, SESSIONS, Topic
 from svcmesh.store.state.operations import (
@@ -28,7 +29,6 @@ from svcmesh.store.state.operations import (
 from svcmesh.store.state.records import PackedSession, Row, Session
 from svcmesh.store.state.request import Result, StoreRequest, declared
 from svcmesh.store.state.sessions import SessionTable
-from svcmesh.store.state.steps import Steps, filter_in_steps
 
 if TYPE_CHECKING:
     from svcmesh.store.state.machine import StoreState

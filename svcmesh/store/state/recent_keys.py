@@ -2,10 +2,10 @@
 
 from typing import Final, NamedTuple
 
+from svcmesh.lib.loop.steps import Steps
 from svcmesh.store.state.key_audit import KeyAudit
 from svcmesh.store.state.keys import KeySpace
 from svcmesh.store.state.records import CREATE_INDEX
-from svcmesh.store.state.steps import Steps
 
 KEYS_MAX: Final = 10_000
 """Only the most recently changed keys are returned."""

@@ -10,10 +10,10 @@ from typing import Any, ClassVar, Generic, TypeVar
 from msgspec import Struct
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
+from svcmesh.lib.loop.steps import Steps
 from svcmesh.net.rpc.packing import has_raw_text
 from svcmesh.store.state.cluster_version import USES_RAW_NAMES, VersionedFeature
 from svcmesh.store.state.sessions import SessionTable
-from svcmesh.store.state.steps import Steps
 
 Result = TypeVar("Result")
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Any
 
+from svcmesh.lib.loop.steps import Steps
 from svcmesh.store.state.commands import (
     CommandError,
     Handler,
@@ -12,7 +13,6 @@ from svcmesh.store.state.commands import (
 )
 from svcmesh.store.state.component import SESSIONS, Head, SharedState, Topic
 from svcmesh.store.state.spans import MANY
-from svcmesh.store.state.steps import Steps
 
 
 class SessionComponent:

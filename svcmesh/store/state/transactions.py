@@ -5,6 +5,7 @@ Each operation (`operations.py`) sees the effects of the earlier ones.
 
 from collections.abc import Sequence
 
+from svcmesh.lib.loop.steps import Steps
 from svcmesh.store.state.commands import CommandError
 from svcmesh.store.state.iterator import SnapshotIterator
 from svcmesh.store.state.keys import KeySpace
@@ -12,7 +13,6 @@ from svcmesh.store.state.locking import KeyWriter
 from svcmesh.store.state.operations import KvOperation, OperationResult, Problems, TransactionResult
 from svcmesh.store.state.records import KvEntry
 from svcmesh.store.state.sessions import SessionTable
-from svcmesh.store.state.steps import Steps
 
 
 def run_transaction(

@@ -5,7 +5,7 @@ import pytest
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.why_former import former_instances
 from svcmesh.catalog.view.change_log import Change, ChangeKind
-from svcmesh.store.state.steps import run_to_completion
+from svcmesh.lib.loop.steps import run_to_completion
 from tests.builders import new_change_log
 from tests.svcmesh.acl.test_name_spellings import authorizer_of
 

@@ -13,7 +13,7 @@ from svcmesh.diagnostics.failed_nodes import merge_failed_nodes
 from svcmesh.diagnostics.failure_cause import ANNOUNCED_STOP, FailureCause
 from svcmesh.diagnostics.headline import headline
 from svcmesh.diagnostics.root_cause import arrange_problems
-from svcmesh.store.state.steps import run_to_completion
+from svcmesh.lib.loop.steps import run_to_completion
 from tests.svcmesh.diagnostics.world import World, check
 
 

@@ -7,7 +7,7 @@ from svcmesh.diagnostics.detectors.services import NO_REASON
 from svcmesh.diagnostics.headline import headline
 from svcmesh.diagnostics.problems import Cause, Problem, Ref, Severity, Subject
 from svcmesh.diagnostics.root_cause import arrange_problems, causal_chain
-from svcmesh.store.state.steps import run_to_completion
+from svcmesh.lib.loop.steps import run_to_completion
 
 DB, WEB = Ref(Subject.SERVICE, "db"), Ref(Subject.SERVICE, "web")
 CUT_OFF = Problem(

@@ -4,7 +4,7 @@ from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import CheckRecord, ServiceRecord
 from svcmesh.diagnostics.detectors.checked_ports import find_port_mismatches, port_problems
-from svcmesh.store.state.steps import run_to_completion
+from svcmesh.lib.loop.steps import run_to_completion
 from tests.svcmesh.diagnostics.world import N1, World
 
 

@@ -13,7 +13,7 @@ from svcmesh.diagnostics.detectors.pool import DuplicateName, JoinFacts, PoolFac
 from svcmesh.diagnostics.headline import headline
 from svcmesh.diagnostics.problems import Problem, Severity, Subject, format_problem
 from svcmesh.diagnostics.root_cause import arrange_problems
-from svcmesh.store.state.steps import run_to_completion
+from svcmesh.lib.loop.steps import run_to_completion
 
 REFUSED = JoinFacts("the cluster", "10.0.0.1: refused", 100.0)
 OTHER_KEY = JoinFacts("the cluster", "10.0.0.1: decrypt-failed", 100.0)

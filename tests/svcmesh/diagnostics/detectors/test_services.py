@@ -13,7 +13,7 @@ from svcmesh.catalog.view.flapping import QUIET_S, STEADY_S
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.problems import Problem, Ref, Subject
 from svcmesh.diagnostics.root_cause import arrange_problems
-from svcmesh.store.state.steps import run_to_completion
+from svcmesh.lib.loop.steps import run_to_completion
 from tests.svcmesh.diagnostics.world import N1, N2, World
 
 

@@ -3,7 +3,7 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.diagnostics.history.grouping import ChangeGroup, group_changes
-from svcmesh.store.state.steps import run_to_completion
+from svcmesh.lib.loop.steps import run_to_completion
 
 K = ChangeKind
 

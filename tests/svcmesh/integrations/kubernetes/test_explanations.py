@@ -2,8 +2,8 @@
 
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.diagnostics.history.grouping import group_changes
+from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.routing.reasons import check_reason
-from svcmesh.store.state.steps import run_to_completion
 
 POD = "k8s:east:shop:web:web-0"
 

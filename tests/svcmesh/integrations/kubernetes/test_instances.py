@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from svcmesh.catalog.records import Locality, NamedPort, ServiceRecord, TaggedAddress
-from svcmesh.diagnostics.absence import classify
+from svcmesh.routing.absence import classify
 from tests.svcmesh.integrations.kubernetes.objects import endpoint_slice, node, pod, service
 from tests.svcmesh.integrations.kubernetes.world import World, in_world
 

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 from svcmesh.integrations.xds.access_log_service import AccessLogStream
 from svcmesh.integrations.xds.calls import INVALID_ARGUMENT
 from svcmesh.lib.golang.protobuf import message, number, text
+from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.mesh.connection_stats import (
     RETENTION_S,
     ConnectionStats,
@@ -17,7 +18,6 @@ from svcmesh.mesh.connection_stats import (
 )
 from svcmesh.mesh.records import Intention
 from svcmesh.mesh.table import MeshTable
-from svcmesh.store.state.steps import run_to_completion
 
 DOMAIN = "11111111-2222-4333-8444-555555555555.consul"
 ID = "f2ab8653-6a49-9f91-7aa5-f68ca9a6e962"

@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.net.rpc.frames import (
     ITEMS_PER_STEP,
     LONG_ITEMS,
@@ -17,7 +18,6 @@ from svcmesh.net.rpc.frames import (
     unpack_untrusted,
 )
 from svcmesh.store.forwarding.messages import QueryResponse
-from svcmesh.store.state.steps import run_to_completion
 
 
 def repeat_if_small(value: object) -> object:

@@ -4,6 +4,7 @@ import msgpack
 import pytest
 from hypothesis import strategies as st
 
+from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.net.rpc.frames import (
     LONG_ITEMS,
     pack_in_pieces,
@@ -11,7 +12,6 @@ from svcmesh.net.rpc.frames import (
     unpack_untrusted,
 )
 from svcmesh.net.rpc.packing import pack, typed_decoder
-from svcmesh.store.state.steps import run_to_completion
 from tests.sampling import given_sampled
 
 NAMES = st.binary(max_size=6).map(lambda raw: raw.decode("utf-8", "surrogateescape"))

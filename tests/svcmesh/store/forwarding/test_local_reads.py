@@ -9,6 +9,7 @@ from typing import Any, cast
 import pytest
 
 from svcmesh.lib.loop import time_slicing
+from svcmesh.lib.loop.steps import Steps
 from svcmesh.store.forwarding.local_reads import LocalReads
 from svcmesh.store.results import ConsistencyMode, ReadResult
 from svcmesh.store.server.server import StoreServer
@@ -31,7 +32,6 @@ from svcmesh.store.state.reads import (
     ReadTransaction,
     Runner,
 )
-from svcmesh.store.state.steps import Steps
 
 KEYS = 3000
 

@@ -6,6 +6,7 @@ from itertools import starmap
 from types import FrameType
 from typing import Any
 
+from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.store.state import KvEntry, Session, Topic, encode_command
 from svcmesh.store.state.commands import (
     AnyCommand,
@@ -24,7 +25,6 @@ from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.operations import KvOperation
 from svcmesh.store.state.queries import RUNNERS
 from svcmesh.store.state.reads import AnyQuery, Found
-from svcmesh.store.state.steps import run_to_completion
 
 DELAY_MS = 15_000
 

@@ -2,13 +2,13 @@
 
 import pytest
 
+from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.store.state import encode_command, key_audit
 from svcmesh.store.state.cluster_version import LARGE_VALUES, LATEST, rejection_reason
 from svcmesh.store.state.commands import AnyCommand, KvDelete, KvDeleteTree, KvSet, RestorePart
 from svcmesh.store.state.keys import DROPPED_MIN
 from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.reads import KvRecentChanges, KvRevisions
-from svcmesh.store.state.steps import run_to_completion
 from tests.svcmesh.store.state.logs import begin_query, run_query
 
 

@@ -10,10 +10,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
+from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.store.state import KvEntry, Row, iterator
 from svcmesh.store.state import keys as keys_module
 from svcmesh.store.state.keys import CompactedError, KeySpace
-from svcmesh.store.state.steps import run_to_completion
 from tests.svcmesh.store.state.listing import all_entries
 
 TEXTS = st.text(alphabet="ab/\U0010ffff", max_size=4)

@@ -1,7 +1,7 @@
 """Listing the locked keys under a prefix."""
 
+from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.store.state.keys import KeySpace
-from svcmesh.store.state.steps import run_to_completion
 from tests.svcmesh.store.state.test_keys import put
 
 

@@ -2,11 +2,11 @@
 
 import msgpack
 
+from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.store.state import Topic, encode_command
 from svcmesh.store.state.commands import KvCas, KvLock, KvSet, RestoreBegin, RestoreEnd, RestorePart
 from svcmesh.store.state.machine import RESTORE_IDLE_MS, StoreState
 from svcmesh.store.state.reads import SessionList
-from svcmesh.store.state.steps import run_to_completion
 from tests.svcmesh.store.state.logs import Log, far, fired, restore_above, restored, rich, run_query
 
 

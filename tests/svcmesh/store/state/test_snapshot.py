@@ -6,11 +6,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from svcmesh.errors import DecodeError
+from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.store.state.autopilot_component import AutopilotComponent
 from svcmesh.store.state.commands import KvDelete, KvLock, KvSequence, KvSet
 from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.snapshot import PART_BYTES, ROWS_PER_PART, StateReader
-from svcmesh.store.state.steps import run_to_completion
 from tests.svcmesh.store.state.listing import all_entries
 from tests.svcmesh.store.state.logs import Log, restored, rich
 

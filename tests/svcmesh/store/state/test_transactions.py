@@ -1,5 +1,6 @@
 """KV transactions."""
 
+from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.store.state import (
     KvEntry,
     Topic,
@@ -7,7 +8,6 @@ from svcmesh.store.state import (
 from svcmesh.store.state.commands import KvDeleteTree, KvSet
 from svcmesh.store.state.operations import KvOperation
 from svcmesh.store.state.reads import Found, ReadTransaction
-from svcmesh.store.state.steps import run_to_completion
 from tests.svcmesh.store.state.logs import Log, begin_query
 
 

@@ -7,10 +7,10 @@ from typing import Any, cast
 
 import pytest
 
+from svcmesh.agent import session_bound
+from svcmesh.agent.session_bound import BoundQueries
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.queries import session_bound
-from svcmesh.queries.session_bound import BoundQueries
 from svcmesh.store.results import NoLeaderError, ReadResult
 from svcmesh.store.state import Session, encode_command
 from svcmesh.store.state.commands import AnyCommand, SessionCreate, SessionDestroy

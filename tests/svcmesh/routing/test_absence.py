@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.catalog.records import RoutingRecord, WeightedTarget
 from svcmesh.catalog.view.departures import Departure
-from svcmesh.diagnostics.absence import best_known, local_targets
+from svcmesh.routing.absence import best_known, local_targets
 
 
 @pytest.mark.parametrize(("reported_utc", "is_own"), [(50, True), (105, True), (106, False)])

@@ -1,6 +1,6 @@
 """Incremental execution of long operations."""
 
-from svcmesh.store.state.steps import sort_in_steps
+from svcmesh.lib.loop.steps import sort_in_steps
 
 
 def test_incremental_sort_makes_few_comparisons_per_step() -> None:
