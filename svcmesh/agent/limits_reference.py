@@ -238,7 +238,7 @@ warns, and names the host and the service that use most.
 
 ## Relaying by servers
 
-Servers relay for [clients behind firewalls](../discovery/membership.md#firewalls-between-clients).
+Servers relay for [clients behind firewalls](../discovery/firewalls.md).
 Every server relays for every such client, so adding servers does not raise these limits.
 Beyond a limit, `doctor` on the server reports it, and `consul_serf_relay_overloaded` is 1.
 
@@ -255,7 +255,7 @@ and the catalog | delayed; after {fanout.RETAINED_S:.0f} s, left to anti-entropy
 
 A firewall is established after {ESTABLISHED_S:.0f} seconds, so a slower partition can resemble
 one. If all servers fail unannounced before then, for over {CRASH_WAIT_S:.0f} seconds, clients
-[treat the firewall as a partition](../discovery/membership.md#when-no-server-is-reachable).
+[treat the firewall as a partition](../discovery/firewalls.md#when-no-server-is-reachable).
 
 ## Files and standard input
 

@@ -1,4 +1,4 @@
-"""Follows "Firewalls between clients" in membership.md, with a namespace for each host."""
+"""Follows firewalls.md, with a namespace for each host."""
 
 import subprocess
 from base64 import b64encode
@@ -35,7 +35,7 @@ def dig(host: Host) -> list[str]:
 @sandboxed
 def test_clients_that_reach_only_the_servers_find_each_others_services() -> None:
     Network(SERVERS + CLIENTS)
-    rules = block("membership.md", "define servers").replace("10.0.0.", "10.1.0.")
+    rules = block("firewalls.md", "define servers").replace("10.0.0.", "10.1.0.")
     subprocess.run(["nft", "-f", "-"], input=rules, text=True, check=True)
     with ExitStack() as stack:
         agents = []
@@ -50,7 +50,7 @@ def test_clients_that_reach_only_the_servers_find_each_others_services() -> None
 
         def has_note() -> bool:
             notes = agents[3].http("/v1/agent/doctor")["Notes"]
-            return notes == [" ".join(block("membership.md", "These clients").split())]
+            return notes == [" ".join(block("firewalls.md", "These clients").split())]
 
         wait_until(has_note, what="the note of doctor", every_s=1)
         assert not [agent.name for agent in agents if "member failed" in agent.output()]

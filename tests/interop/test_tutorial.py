@@ -43,7 +43,7 @@ def test_quickstart_commands_print_the_documented_output() -> None:
     with closing(Terminal(FOLDER)) as terminal:
         terminal.run("svcmesh agent -dev -node=n1 &> n1.log &")
         terminal.follow(Step("svcmesh members", "..."))
-        for step in steps(ROOT / "docs/start/quickstart.md"):
+        for step in steps(ROOT / "docs/start/install.md", "Quickstart"):
             terminal.follow(step)
 
 

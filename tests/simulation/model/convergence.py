@@ -91,7 +91,7 @@ class Inspection:
             if len(_alive(node, "agent/members")) == len(self._peers(node)):
                 self._records(node, (Storage.AGENT, Storage.CATALOG))
         except UnavailableError:
-            pass  # docs/concepts/consistency.md#errors-instead-of-empty-results
+            pass  # docs/reference/catalog-guarantees.md#errors-instead-of-empty-results
 
     def _lookups(self, node):
         for lookup in self._state.lookups(node):

@@ -1,7 +1,7 @@
 """Extends the steps with firewalls between the client agents of dc1.
 
 A firewall is no fault: all invariants stay in force, and `heal` and `check` leave it in place. The
-rules and time limits are those of docs/discovery/membership.md#firewalls-between-clients.
+rules and time limits are those of docs/discovery/firewalls.md.
 """
 
 import itertools

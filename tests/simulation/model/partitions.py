@@ -1,7 +1,7 @@
 """Extends the steps with partitions that resemble firewalls, and checks DNS on both sides.
 
 The probes excuse most answers of an agent that is cut off. These steps record which hosts such an
-agent must still return or omit: docs/discovery/membership.md#when-no-server-is-reachable
+agent must still return or omit: docs/discovery/firewalls.md#when-no-server-is-reachable
 """
 
 from itertools import permutations, product

@@ -1,6 +1,6 @@
 """Extends the steps for hosts that have no join addresses, or that come from another cluster.
 
-The rules are those of docs/concepts/consistency.md#unrelated-clusters.
+The rules are those of docs/reference/catalog-guarantees.md#unrelated-clusters.
 """
 
 from svcmesh.cluster.lan.joining import SEARCH_S
@@ -44,7 +44,7 @@ class ReturnSteps(SoakSteps):
             self._await_readmission(node)
 
     def _await_readmission(self, node):
-        # Until then, the host cannot know of a cluster: consistency.md#restart-without-peers
+        # Until then, the host cannot know of a cluster: catalog-guarantees.md#restart-without-peers
         for _ in self._cluster.during(READMISSION_S, every_s=0.2):
             if len(node.http("GET", "agent/members").json or ()) > 1:
                 return

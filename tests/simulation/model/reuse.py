@@ -14,7 +14,7 @@ from tests.simulation.model.partitions import PartitionSteps
 from tests.simulation.node import Node
 
 JOIN_S = 5
-"""The time in which all agents list a new host: membership.md#firewalls-between-clients"""
+"""The time in which all agents list a new host: firewalls.md"""
 NEW_HOSTS_MAX = 2
 """New hosts stay in the cluster, and make the rest of the schedule more expensive."""
 

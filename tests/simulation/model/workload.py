@@ -84,7 +84,7 @@ class KvClients:
                     request = node.begin("PUT", f"kv/{self._key}?dc=dc1", value.encode())
                 else:
                     # Only this mode tolerates suspended servers:
-                    # docs/concepts/consistency.md#consistency-modes-and-stale-reads
+                    # docs/reference/server-requests.md#consistency-modes-and-stale-reads
                     request = node.begin("GET", f"kv/{self._key}?dc=dc1&consistent")
                 self._pending.append((request, node, value, scheduler.now))
 

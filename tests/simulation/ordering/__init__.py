@@ -1,4 +1,4 @@
-"""Checks the numbered rules of docs/concepts/consistency.md#guarantees-with-a-leader as invariants.
+"""Checks the numbered rules of catalog-guarantees.md#guarantees-with-a-leader as invariants.
 
 | Rule | Invariant | In |
 | --- | --- | --- |

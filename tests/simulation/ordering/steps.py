@@ -63,7 +63,7 @@ class Steps:
             follower.pause()
         elif event in ("kill_leader", "pause_leader"):
             traffic.has_leader = False
-            # A write may have reached no other server: consistency.md#guarantees-with-a-leader
+            # The other servers may lack a write: catalog-guarantees.md#guarantees-with-a-leader
             if self._has_tree or network.udp_loss or network.dropped or not follower:
                 traffic.forget_confirmations()
             # The leader confirms its own writes before it has broadcast them.

@@ -1,4 +1,4 @@
-"""consistency.md: a request that is safe to repeat passes a hung server within a second."""
+"""server-requests.md: a request that is safe to repeat passes a hung server within a second."""
 
 import errno
 from uuid import uuid4

@@ -1,4 +1,4 @@
-"""consistency.md: "Failure detection and leader election" and "An agent that is alone"."""
+"""The manual's "Failure detection and leader election" and "An agent that is alone"."""
 
 from unittest.mock import AsyncMock
 

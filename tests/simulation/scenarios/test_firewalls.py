@@ -1,4 +1,4 @@
-"""docs/discovery/membership.md: "Firewalls between clients"."""
+"""docs/discovery/firewalls.md: "Firewalls between clients"."""
 
 from base64 import b64encode
 

@@ -1,4 +1,4 @@
-"""docs/concepts/consistency.md: servers that keep running, but do not respond to everything."""
+"""server-requests.md: servers that keep running, but do not respond to everything."""
 
 import pytest
 

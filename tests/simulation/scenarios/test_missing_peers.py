@@ -1,4 +1,4 @@
-"""consistency.md: what agents return and accept while servers or peers are missing."""
+"""catalog-guarantees.md: what agents return and accept while servers or peers are missing."""
 
 import pytest
 

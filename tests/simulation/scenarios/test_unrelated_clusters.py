@@ -1,4 +1,4 @@
-"""docs/concepts/consistency.md#unrelated-clusters: two clusters never mix by accident.
+"""docs/reference/catalog-guarantees.md#unrelated-clusters: two clusters never mix by accident.
 
 Production has the hosts s1 and c1, and staging those numbered from 7.
 """

@@ -1,4 +1,4 @@
-"""consistency.md#unrelated-clusters: a wiped first server returns, and captures no agent."""
+"""catalog-guarantees.md#unrelated-clusters: a wiped first server returns, and captures no agent."""
 
 import pytest
 

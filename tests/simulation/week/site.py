@@ -224,7 +224,7 @@ class Site:
     def had_no_server(self, since, until):
         """Return whether a datacenter's only server was restarting at any time in a period."""
         # Requests between datacenters need a server on each side:
-        # docs/concepts/consistency.md#requests-to-other-datacenters
+        # docs/reference/server-requests.md#requests-to-other-datacenters
         return any(began_at <= until and since <= ended_at for began_at, ended_at in self._wan_gaps)
 
     def wait_for_autopilot(self, datacenter="dc1"):
