@@ -71,9 +71,16 @@ class AddressFamily:
             host = host.partition("%")[0].removeprefix("::ffff:")
         return Address(host, sockaddr[1])
 
+    def new_socket(self, kind: socket.SocketKind) -> socket.socket:
+        """Create a socket that reaches exactly this family, whatever the host's `bindv6only`."""
+        sock = socket.socket(self.number, kind)
+        if self.number == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(not self.is_dual))
+        return sock
+
     def new_stream_socket(self) -> socket.socket:
         """Create a nonblocking TCP socket with `TCP_NODELAY`, for an outgoing connection."""
-        sock = socket.socket(self.number, socket.SOCK_STREAM)
+        sock = self.new_socket(socket.SOCK_STREAM)
         prepare_stream_socket(sock)
         return sock
 
@@ -149,11 +156,9 @@ def next_refusal(sock: socket.socket, family: AddressFamily) -> Address | None:
 
 
 def _bound(address: Address, family: AddressFamily, kind: socket.SocketKind) -> socket.socket:
-    sock = socket.socket(family.number, kind)
+    sock = family.new_socket(kind)
     try:
         sock.setblocking(False)
-        if family.number == socket.AF_INET6:
-            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, int(not family.is_dual))
         if kind == socket.SOCK_STREAM and sys.platform != "win32":
             # For UDP, and on Windows, it would let a second process bind the same port silently.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -35,6 +35,13 @@ def options(sock):
     return {call.args[:2]: call.args[2] for call in sock.setsockopt.call_args_list}
 
 
+@pytest.mark.parametrize(("bind", "v6_only"), [("::", 0), ("::1", 1), ("0.0.0.0", None)])
+def test_dialing_does_not_depend_on_the_default_of_the_host(monkeypatch, bind, v6_only):
+    fake_sockets(monkeypatch)
+    sock = AddressFamily(bind).new_stream_socket()
+    assert options(sock).get((socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)) == v6_only
+
+
 @pytest.mark.parametrize(
     ("bind", "reached"),
     [
