@@ -13,6 +13,8 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
+from dnsserver.system import set_no_delay
+
 ACCEPTS_MAX: Final = 32
 """Maximum connections accepted per event loop iteration. Thousands may arrive together."""
 ACCEPT_ITERATIONS: Final = 3
@@ -84,6 +86,7 @@ class Acceptor:
             self._logger.warning("cannot accept connections on %s: %s", place, error.strerror)
 
     async def _connect(self, sock: socket.socket) -> None:
+        set_no_delay(sock)
         # The peer may disconnect or fail the TLS handshake. The transport then closes the socket.
         with suppress(OSError):
             await self._loop.connect_accepted_socket(

@@ -3,6 +3,7 @@
 import socket
 import sys
 import time
+from contextlib import suppress
 from typing import Final
 
 if sys.platform != "win32":
@@ -32,6 +33,16 @@ def allow_rebinding(sock: socket.socket) -> None:
     # Windows always allows that. There, this option would let two servers listen on one port.
     if sys.platform != "win32":
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def set_no_delay(sock: socket.socket) -> None:
+    """Make a connection send small messages without waiting for an acknowledgment.
+
+    asyncio does this only for sockets that were created with an explicit `IPPROTO_TCP`.
+    """
+    # Unix sockets reject the option. On macOS, so does a connection that its peer has reset.
+    with suppress(OSError):
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
 def is_drained(sock: socket.socket) -> bool:

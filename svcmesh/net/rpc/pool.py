@@ -10,6 +10,7 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
+from dnsserver.system import set_no_delay
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.callbacks import Done, retrieve_exception
@@ -488,6 +489,7 @@ async def _begin_enrollment(to: Address) -> socket.socket:
     sock = socket.socket(socket.AF_INET6 if ":" in to[0] else socket.AF_INET)
     try:
         sock.setblocking(False)
+        set_no_delay(sock)
         await loop.sock_connect(sock, to)
         await loop.sock_sendall(sock, bytes([ENROLLMENT]))
     except BaseException:

@@ -14,6 +14,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from dnsserver.system import set_no_delay
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc.connection import Connection, RpcLimits
 from svcmesh.net.rpc.frames import rejection_frame
@@ -238,6 +239,7 @@ class RpcServer:
             is_encrypted = is_enrollment or first == TLS_RECORD
             tls = policy.enrollment_tls if is_enrollment else policy.tls
             keep_alive(sock)
+            set_no_delay(sock)
             await asyncio.get_running_loop().connect_accepted_socket(
                 lambda: Connection(
                     self._enrollment_methods if is_enrollment else self._methods,
