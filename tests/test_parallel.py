@@ -68,6 +68,22 @@ def test_worker_that_stops_early_fails_the_run(tmp_path, call):
 
 
 @pytest.mark.slow
+def test_hung_test_ends_the_run_and_is_named_like_an_earlier_failure(tmp_path):
+    (tmp_path / "conftest.py").write_text("from tests.conftest import *")
+    source = """
+import time, tests.failures
+def test_fails():
+    tests.failures.QUICK_LIMIT_S = 3
+    assert False
+def test_hangs(): time.sleep(600)
+"""
+    done = run_tests(tmp_path, source)
+    assert done.returncode == 1
+    assert "\nFailed: test_3_special.py::test_fails\n" in done.stdout
+    assert "Not finished after 3 s: test_3_special.py::test_hangs" in done.stderr
+
+
+@pytest.mark.slow
 def test_error_in_the_final_cleanup_of_a_worker_fails_the_run(tmp_path):
     source = "def test_fails_late(pytestconfig): pytestconfig.add_cleanup(lambda: 1 / 0)"
     done = run_tests(tmp_path, source)
