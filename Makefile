@@ -19,15 +19,15 @@ unexport PYTHONDONTWRITEBYTECODE
 # Retry each download once, in case a registry is briefly unavailable.
 TWICE := twice() { "$$@" || { sleep 5; "$$@"; }; }; twice
 # The newest release of a dependency may have no wheel for this system, and would then need a compiler.
-PIP_INSTALL := $(TWICE) $(BIN)/pip install --disable-pip-version-check --no-compile --prefer-binary
+PIP_INSTALL := $(TWICE) $(BIN)/pip install --quiet --disable-pip-version-check --no-compile --prefer-binary
 # uv installs the test tools in seconds, where pip needs over a minute. It does not read pip's configuration,
 # so pip remains in use if that names another index, and if uv fails.
 TOOLS_INSTALL = ! $(BIN)/pip config list | grep -qE '\.(index-url|no-index)=' && \
-	{ $(PIP_INSTALL) --quiet uv $(PINS:%=--constraint %); } && \
-	$(BIN)/uv pip install --no-cache --python $(BIN)/python --editable $(1) $(PINS:%=--constraint %) || \
+	{ $(PIP_INSTALL) uv $(PINS:%=--constraint %); } && \
+	$(BIN)/uv pip install --quiet --no-cache --python $(BIN)/python --editable $(1) $(PINS:%=--constraint %) || \
 	{ $(PIP_INSTALL) --editable $(1) $(PINS:%=--constraint %); }
 NPM_INSTALL := $(TWICE) timeout 120 npm install --no-audit --no-fund --prefix $(VENV)
-CONDA_CREATE := $(TWICE) micromamba create --yes --override-channels --channel conda-forge
+CONDA_CREATE := $(TWICE) micromamba create --quiet --yes --override-channels --channel conda-forge
 APT_INSTALL := $(shell [ "$$(id -u)" = 0 ] || echo sudo) .ci/install
 # List failed and skipped tests, with the reasons.
 PYTEST := $(BIN)/pytest -rfEs
@@ -58,26 +58,26 @@ test-extended: $(INSTALLED)  ## Install third-party programs, then run the slow 
 	@.ci/parts 'types-macos&' types-examples programs slow-others 'slow-simulations&' interop
 
 NEWEST_PYTHON := 3.14
-NEWEST := $(CURDIR)/.venv-$(NEWEST_PYTHON)
 
-test-newest-python: $(NEWEST)/conda/bin/python  ## Run the quick tests with the newest Python and packages. Needs micromamba.
-	@$(MAKE) --no-print-directory quick VENV=$(NEWEST) PYTHON=$< PINS= QUICK_OPTIONS='-o filterwarnings=error'
-
-$(NEWEST)/conda/bin/python:
-	@$(CONDA_CREATE) --root-prefix $(NEWEST)/conda-cache --prefix $(NEWEST)/conda python=$(NEWEST_PYTHON)
-	@rm -rf $(NEWEST)/conda-cache
+# Python is installed outside the checkout, which the user that runs the tests may not be allowed to read.
+test-newest-python: dig git  ## Run the last commit's quick tests with the newest Python and packages, in an unusual environment. Needs micromamba.
+	@conda=$$(mktemp -d /tmp/svcmesh-python.XXXXXX); trap 'rm -rf $$conda' EXIT; \
+	$(CONDA_CREATE) --root-prefix $$conda/cache --prefix $$conda/python python=$(NEWEST_PYTHON) && chmod -R a+rX $$conda && \
+	.ci/unusual-environment quick PYTHON=$$conda/python/bin/python PINS= QUICK_OPTIONS='-o filterwarnings=error'
 
 quick: $(INSTALLED) git  ## Run the quick tests.
 	$(BIN)/python -m tests.parallel -rfEs --ignore tests/interop $(QUICK_OPTIONS)
 
 # The test files that use a marker. Collecting all the others would cost each worker half a minute.
 FILES_MARKED = $$(grep -rl --include='test_*.py' 'mark\.$(1)' tests | sort)
+# `sampled` also marks tests as slow.
+SLOW_FILES = $$(grep -rlE --include='test_*.py' 'mark\.slow|sampled' tests | grep -v ^tests/simulation/ | sort)
 
 .PHONY: slow-others slow-simulations
 slow: slow-others slow-simulations  ## Run the tests that are too expensive for the quick suite.
 
 slow-others: $(INSTALLED)
-	$(PYTEST) -n 2 --dist worksteal -m "slow and not interop and not alone" --ignore tests/simulation
+	$(PYTEST) -n 2 --dist worksteal -m "slow and not interop and not alone" $(SLOW_FILES)
 	$(PYTEST) -m alone $(call FILES_MARKED,alone)
 
 # These run in virtual time, so `test-extended` gives them only the CPU time that the interop tests leave unused.
@@ -114,10 +114,10 @@ test-docker test-kubernetes: test-%: $(INSTALLED)
 docker-programs:
 	@$(TWICE) tests/containers/install.sh $(CONTAINER_TOOLS)
 
-kubernetes-programs: docker-programs $(CONTAINER_TOOLS)/kubernetes/bin/kubectl
+kubernetes-programs: docker-programs $(VENV)/containers/kubernetes/bin/kubectl
 
-$(CONTAINER_TOOLS)/kubernetes/bin/kubectl:
-	@$(CONDA_CREATE) --quiet --root-prefix $(CONTAINER_TOOLS)/cache --prefix $(CONTAINER_TOOLS)/kubernetes \
+$(VENV)/containers/kubernetes/bin/kubectl:
+	@$(CONDA_CREATE) --root-prefix $(CONTAINER_TOOLS)/cache --prefix $(CONTAINER_TOOLS)/kubernetes \
 		kubernetes-server=1.34.3 kubernetes-client=1.34.3 etcd=3.4.16
 	@rm -rf $(CONTAINER_TOOLS)/cache
 
