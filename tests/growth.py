@@ -5,6 +5,7 @@ linear only if every one of several trials shows it.
 """
 
 import signal
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -16,6 +17,18 @@ RATIO_MAX = 3 * FACTOR
 """Three times the ratio of linear work, and less than half that of quadratic work."""
 TRIALS = 4
 STUCK_S = 60.0
+MEASURABLE_S = 0.03
+"""Some CPU clocks advance only every 10 ms, so a short call is repeated for this long."""
+
+
+def cpu_time_s(function, argument):
+    """Return the CPU time of one call."""
+    started_s, used_s, calls = time.process_time(), 0, 0
+    while used_s < MEASURABLE_S:
+        function(argument)
+        calls += 1
+        used_s = time.process_time() - started_s
+    return used_s / calls
 
 
 @contextmanager

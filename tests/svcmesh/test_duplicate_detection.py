@@ -1,6 +1,5 @@
 """Finding duplicate names in a long list takes linear time."""
 
-import time
 from collections.abc import Callable
 
 import pytest
@@ -8,10 +7,7 @@ import pytest
 from svcmesh.acl.logins import read_config
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.services.definitions.config_entries import parse_entry
-from tests.growth import FACTOR, RATIO_MAX, TRIALS
-
-MEASURABLE_S = 0.03
-"""Some CPU clocks advance only every 10 ms, so a short call is repeated for this long."""
+from tests.growth import FACTOR, RATIO_MAX, TRIALS, cpu_time_s
 
 
 def parse_intentions(names: list[str]) -> None:
@@ -33,11 +29,7 @@ def parse_auth_method(names: list[str]) -> None:
 def test_long_list_is_parsed_in_linear_time(parse: Callable[[list[str]], None], count: int) -> None:
     def cpu_s(size: int) -> float:
         names = [f"s{number:05}" for number in range(size)]
-        started_s, calls = time.process_time(), 0
-        while (used_s := time.process_time() - started_s) < MEASURABLE_S or not calls:
-            parse(names)
-            calls += 1
-        return used_s / calls
+        return cpu_time_s(parse, names)
 
     cpu_s(1)  # Leave imports out of the comparison.
     assert any(cpu_s(FACTOR * count) < RATIO_MAX * cpu_s(count) for _ in range(TRIALS))

@@ -1,6 +1,5 @@
 """A long name or list costs the catalog view linear time."""
 
-import time
 from collections.abc import Callable
 
 import pytest
@@ -8,7 +7,7 @@ import pytest
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.catalog.view.edits import service_edits
 from svcmesh.catalog.view.queries import QueryTable
-from tests.growth import FACTOR, RATIO_MAX, TRIALS
+from tests.growth import FACTOR, RATIO_MAX, TRIALS, cpu_time_s
 from tests.svcmesh.queries.records import query_record
 
 
@@ -29,8 +28,6 @@ def replace_tags(count: int) -> None:
 @pytest.mark.parametrize(("work", "size"), [(find_template, 10_000), (replace_tags, 1000)])
 def test_cpu_time_is_linear_in_the_input(work: Callable[[int], None], size: int) -> None:
     def cpu_s(size: int) -> float:
-        started_s = time.process_time()
-        work(size)
-        return time.process_time() - started_s
+        return cpu_time_s(work, size)
 
     assert any(cpu_s(FACTOR * size) <= RATIO_MAX * cpu_s(size) for _ in range(TRIALS))
