@@ -44,7 +44,7 @@ PATHS: Final = frozenset(
 )
 
 STARTUP_HEADER: Final = "X-Svcmesh-Startup-Read"
-"""Makes a server refuse a forwarded lookup if its catalog may be incomplete. 1.6.0 ignores it."""
+"""Makes a server refuse a forwarded lookup if its catalog may be incomplete."""
 
 IN_FLIGHT_MAX: Final = 32
 """The number of distinct lookups that are sent to servers at a time. Others wait for their turn."""

@@ -58,8 +58,6 @@ class SubmitCommand(Rpc[bool | None], frozen=True):
     command: RemoteCommand
     passed: int
     """The number of servers that have already handled the command."""
-    wants_confirmation: bool = False
-    """Always set, because a server of 1.6.0 otherwise omits `Outcome.is_confirmed`."""
 
 
 class PollCommand(LenientNodeRpc[DispatchedCommand | None], frozen=True):

@@ -128,7 +128,7 @@ class Delivery:
         """
         for server in self._calls.watchdog.responsive_first(one.address for one in servers):
             try:
-                request = SubmitCommand(command, passed, wants_confirmation=True)
+                request = SubmitCommand(command, passed)
                 return await self._calls.call(server, request, timeout_s=ANSWER_S) is not False
             except RpcError as error:
                 if error.code not in (ErrorCode.UNREACHED, ErrorCode.UNKNOWN_METHOD):

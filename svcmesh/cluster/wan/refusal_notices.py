@@ -15,10 +15,7 @@ from svcmesh.cluster.lan.tags import is_consul_server
 from svcmesh.cluster.wan.name_claims import SentLineage
 
 REFUSAL_NOTICE: Final = b"\x83"
-"""The first byte of a notice. The datacenter name follows, for the log, or else a `Claimant`.
-
-Release 1.6.0 ignores the second form, because no datacenter has such a name.
-"""
+"""The first byte of a notice. The datacenter name follows, for the log, or else a `Claimant`."""
 SERVERS_MAX: Final = 64
 """The number of servers that are notified of one refusal, and that a notice lists."""
 

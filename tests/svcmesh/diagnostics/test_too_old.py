@@ -29,7 +29,7 @@ FACTS = Facts(
 @pytest.mark.parametrize(
     ("version", "expected"),
     [
-        *[(old, True) for old in ("0.1.0", "1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0")],
+        *[(old, True) for old in ("0.1.0", "1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.5.0", "1.6.0")],
         *[(new, False) for new in (OLDEST_SUPPORTED_RELEASE, __version__, "1.10.0", "10.0.0")],
     ],
 )

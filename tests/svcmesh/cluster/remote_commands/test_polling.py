@@ -50,7 +50,7 @@ class Server:
         return self.start(PollCommand(node, last))
 
     def submit(self, passed=0):
-        return self.start(SubmitCommand(COMMAND, passed, wants_confirmation=True))
+        return self.start(SubmitCommand(COMMAND, passed))
 
 
 async def code_of(call):
