@@ -1,9 +1,10 @@
 """svcmesh: service discovery by gossip, DNS and a Consul-compatible HTTP API.
 
-The core is `catalog` (replication), `services` (registration and health checks), `cluster`
-(membership), `dns`, `routing` and `diagnostics`. `agent` connects them, using `config`, `net`
-and `lib`. Consul's API needs `api`, `ui`, `queries`, `acl`, `mesh`, `store`, `raft` and
-`telemetry`. An agent runs without `client`, `integrations`, `migration`, `simulate` and `testing`.
+The lower half of the packages is service discovery: `catalog` (replication), `services`
+(registration and health checks), `cluster` (membership and federation), `dns`, `routing` and
+`queries`, which use `acl`, `config`, `net` and `lib`. It imports nothing from the upper half, which
+has the `agent` process, the HTTP `api`, the Raft `store` and all other packages.
+
 See docs/internals/architecture.md for each package, and for a tour of the core.
 """
 

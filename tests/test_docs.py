@@ -79,9 +79,10 @@ def test_changelog_has_no_duplicates_and_starts_with_this_version() -> None:
 def test_files_of_the_tour_of_the_core_exist() -> None:
     page = (ROOT / "docs/internals/architecture.md").read_text()
     tour = page.partition("## Read the core in an afternoon")[2].partition("\n## ")[0]
-    files = re.findall(r"^\| `(.+?\.py)` \|", tour, re.MULTILINE)
+    files = re.findall(r"^\| `(\S+\.py)` \|", tour, re.MULTILINE)
     assert f"These {len(files)} files" in tour
-    assert [name for name in files if not (ROOT / name).is_file()] == []
+    paths = re.findall(r"`(\S+/\S+\.py)`", tour + (ROOT / "examples/small_agent.py").read_text())
+    assert [name for name in paths if not (ROOT / name).is_file()] == []
 
 
 def test_index_lists_every_page() -> None:
