@@ -82,11 +82,14 @@ class SizeLimit(Struct, frozen=True):
     bytes_max: int
     answers_max: int | None
     """Maximum answer records in a service response. If None, only `bytes_max` applies."""
+    addresses_max: int = 0
+    """Maximum addresses selected for a service, or 0 for no limit. Reaching it does not set TC."""
 
     @property
     def addresses_needed(self) -> int:
-        """The number of address records to select: one more than can possibly fit."""
-        return self._records_needed(IPV4_RECORD_BYTES)
+        """The number of address records to select: one more than can fit, or `addresses_max`."""
+        needed = self._records_needed(IPV4_RECORD_BYTES)
+        return min(needed, self.addresses_max or needed)
 
     @property
     def targets_needed(self) -> int:
@@ -107,11 +110,11 @@ class SizeLimit(Struct, frozen=True):
 def _size_limit_for(edns: Edns | None, config: DnsConfig, *, is_tcp: bool) -> SizeLimit:
     """Return the response size limit for a query's transport and EDNS0 payload size."""
     if is_tcp:
-        return SizeLimit(TCP_BYTES_MAX - RESOLVER_RESERVE_BYTES, None)
+        return SizeLimit(TCP_BYTES_MAX - RESOLVER_RESERVE_BYTES, None, config.a_record_limit)
     offered = UDP_BYTES_DEFAULT if edns is None else edns.udp_bytes
     if offered <= UDP_BYTES_DEFAULT:
-        return SizeLimit(UDP_BYTES_DEFAULT, config.small_answers_max)
-    return SizeLimit(min(offered, UDP_BYTES_MAX), None)
+        return SizeLimit(UDP_BYTES_DEFAULT, config.small_answers_max, config.a_record_limit)
+    return SizeLimit(min(offered, UDP_BYTES_MAX), None, config.a_record_limit)
 
 
 Response = tuple[bytes, bytes, bool]
@@ -148,7 +151,7 @@ class ResponseTemplate:
         config, opt, answers_max = self._config, self._opt_for(answer), self.size_limit.answers_max
         start_bytes = HEADER_BYTES + len(name) + QUESTION_END_BYTES
         bytes_max = self.size_limit.bytes_max - start_bytes - len(opt)
-        wanted = count = min(len(row), config.a_record_limit or len(row))
+        wanted = count = min(len(row), self.size_limit.addresses_max or len(row))
         if answers_max is not None and count > answers_max:
             unpacked_bytes = len(name) - len(QNAME_POINTER) + IPV4_RECORD_BYTES
             fitting = (SMALL_UNCOMPRESSED_BYTES_MAX - start_bytes) // unpacked_bytes

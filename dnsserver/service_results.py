@@ -85,7 +85,8 @@ class ServiceResults:
         # Alternate between the families, so that a truncated response has both.
         drawn = zip_longest(*(draw_addresses(request, row, self._rng) for row in rows))
         found = [one for one in chain.from_iterable(drawn) if one is not None]
-        result.answer.answers, result.stamp = found[: self._config.a_record_limit or None], None
+        result.answer.answers = found[: request.size_limit.addresses_max or None]
+        result.stamp = None
         return result
 
     def of_route(

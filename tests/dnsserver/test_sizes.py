@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from dnsserver import DnsConfig, DnsConfigError, SoaConfig
+from dnsserver import DnsConfig, DnsConfigError, QueryAnswer, SoaConfig
 from tests.dnsserver.fakes import Client, FakeDirectory, Seen, soa
 
 
@@ -107,6 +107,20 @@ def test_a_record_limit_applies_to_all_transports_but_not_srv() -> None:
     ):
         assert (len(seen.answer), seen.flags) == (2, "qr aa rd")
     assert len(client.ask("many.service.svcmesh", "SRV", is_tcp=True).answer) == 40
+
+
+@pytest.mark.parametrize("transport", [{}, {"edns": 4096}, {"is_tcp": True}])
+@pytest.mark.parametrize("type_", ["A", "ANY"])
+@pytest.mark.parametrize("alias", ["www.service", "old.node"])
+@pytest.mark.parametrize("target", ["many.service", "many.query"])
+def test_a_record_limit_applies_behind_an_alias(target, alias, type_, transport):
+    directory = directory_of(40)
+    directory.queries["many"] = QueryAnswer("many", directory.service("many", None), "dc1")
+    directory.add_instance(directory.add_node("old", f"{target}.svcmesh"), "www", 80)
+    client = Client(directory, DnsConfig(a_record_limit=2, enable_truncate=True))
+    seen = client.ask(f"{alias}.svcmesh", type_, **transport)
+    assert Counter(line.split()[3] for line in seen.answer) == {"CNAME": 1, "A": 2}
+    assert seen.flags == "qr aa rd"
 
 
 def test_metadata_is_omitted_from_truncated_small_response() -> None:
