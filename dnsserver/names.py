@@ -6,6 +6,7 @@
     HEX.addr[.anything]         an IP address encoded in hex
     HEX4.addr.HEX6.DC           an IPv4 and an IPv6 address
     NAME.query[.DC]             a prepared query, whose name may contain dots
+    _NAME._tcp.query[.DC]       the same in RFC 2782 form, which the directory resolves
     NAME.connect[.DC]           the service mesh endpoints of a service
     NAME.ingress                not supported: treated as an unknown name
     ns                          the servers, which the SOA record names
@@ -116,6 +117,20 @@ def is_srv_name(name: bytes) -> bool:
     the CNAME instead of asking for the SRV records.
     """
     return name.startswith(b"_", 1) and name.startswith(b"_", name[0] + 2)
+
+
+def query_of_srv_name(name: str) -> str:
+    """Return the prepared query in an RFC 2782 name such as `_web._tcp`, or "" for other names.
+
+    As in Consul, the protocol is ignored, and the query's name may contain dots.
+    """
+    query, _, protocol = name.rpartition(".")
+    return query[1:] if query.startswith("_") and protocol.startswith("_") else ""
+
+
+def is_srv_query_parent(name: str) -> bool:
+    """Return True for a proper suffix of a prepared query's RFC 2782 name, such as `_tcp`."""
+    return name.rpartition(".")[2].startswith("_") and not query_of_srv_name(name)
 
 
 def _parse_kind(kind: bytes, before: Sequence[bytes], after: Sequence[bytes]) -> Name | None:

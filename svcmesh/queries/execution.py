@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 
 from msgspec import Struct
 
+from dnsserver.names import query_of_srv_name
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.view.coordinates import NodeCoordinates, distance_key
@@ -59,12 +60,19 @@ class QueryEngine:
     def resolve(self, name: str) -> tuple[QueryRecord, QueryRow]:
         """Look up a prepared query by ID or name, and return it with its catalog row.
 
-        A template is returned rendered for `name`.
+        A template is returned rendered for `name`. If nothing matches an RFC 2782 name such as
+        `_web._tcp`, it stands for `web`.
 
         Raises:
             QueryNotFoundError: No query or template matches.
             QueryError: A template was requested by ID, or cannot be rendered for `name`.
         """
+        try:
+            return self._resolve_literal(name)
+        except QueryNotFoundError:
+            return self._resolve_literal(query_of_srv_name(name))
+
+    def _resolve_literal(self, name: str) -> tuple[QueryRecord, QueryRow]:
         queries = self.view.queries
         row = queries.get(name)
         if row is not None:

@@ -7,7 +7,7 @@ no local instances.
 from collections.abc import Mapping
 from typing import Final
 
-from dnsserver.names import CONNECT
+from dnsserver.names import CONNECT, query_of_srv_name
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.loop.time_slicing import collect
@@ -39,6 +39,9 @@ async def execute_in_consul(
     path = f"/v1/query/{path_segment(query)}/execute"
     parameters = {"connect": "true"} if is_connect else None
     response = await reads.read(datacenter, path, parameters, client=client)
+    if response.status == NOT_FOUND and (plain := query_of_srv_name(query)):
+        path = f"/v1/query/{path_segment(plain)}/execute"
+        response = await reads.read(datacenter, path, parameters, client=client)
     return None if response.status == NOT_FOUND else selected_untrusted(response.body)
 
 

@@ -312,3 +312,39 @@ def test_near_query_follows_health_changes_after_a_reload() -> None:
     )
     world.set_status(1, "critical")
     assert world.ports() == [2]
+
+
+@pytest.mark.parametrize(
+    ("name", "rcode", "count"),
+    [
+        ("_Q._tcp.query", "NOERROR", 1),
+        ("_q._udp.query.dc1", "NOERROR", 1),
+        ("_eu.t-web._tcp.query", "NOERROR", 1),
+        ("t-web._tcp.query", "NOERROR", 0),
+        ("_tcp.query", "NOERROR", 0),
+        ("xq._tcp.query", "NOERROR", 0),
+        ("_q.tcp.query", "NXDOMAIN", 0),
+        ("_other._tcp.query", "NXDOMAIN", 0),
+    ],
+)
+def test_rfc_2782_name_finds_its_query_and_its_parents_exist(name, rcode, count):
+    world = World()
+    world.query()
+    world.query("eu.t-", number=2, template_type="name_prefix_match", service="${name.suffix}")
+    world.add(1)
+    seen = Client(world.directory).ask(f"{name}.svcmesh", "SRV")
+    assert (seen.rcode, len(seen.answer)) == (rcode, count)
+
+
+@pytest.mark.parametrize(
+    ("name", "template_type"),
+    [("_q._tcp", ""), ("_", "name_prefix_match"), ("", "name_prefix_match")],
+)
+def test_match_for_a_whole_rfc_2782_name_wins_even_without_instances(name, template_type):
+    world = World()
+    world.query()
+    world.add(1)
+    client = Client(world.directory)
+    assert client.ask("_q._tcp.query.svcmesh", "SRV").answer
+    world.query(name, number=2, template_type=template_type, service="other")
+    assert client.ask("_q._tcp.query.svcmesh", "SRV").rcode == "NXDOMAIN"

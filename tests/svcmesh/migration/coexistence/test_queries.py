@@ -54,8 +54,9 @@ def test_failover_reads_instances_and_executes_queries_in_consul() -> None:
             found = await failover.execute(query, limit=0)
             assert found is not None
             assert (found.datacenter, [row.node.name for row in found.rows]) == ("dc2", ["n1"])
-            named = await failover.execute_named("dc2", "near", client="")
-            assert [row.node.name for row in named.rows] == ["n1"]
+            for name in ("near", "_near._tcp"):
+                named = await failover.execute_named("dc2", name, client="")
+                assert [row.node.name for row in named.rows] == ["n1"]
             with pytest.raises(QueryNotFoundError):
                 await failover.execute_named("dc2", "none", client="")
             await failover.close()
