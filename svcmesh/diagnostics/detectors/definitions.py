@@ -12,7 +12,7 @@ from svcmesh.diagnostics.detectors.services import CAUSES_MAX
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.routing.reasons import name_reason
 from svcmesh.services.active import ActiveServices
-from svcmesh.services.definitions.services import field_warnings
+from svcmesh.services.definitions.services import address_warnings
 
 
 class DefinitionScanner:
@@ -42,7 +42,7 @@ class DefinitionScanner:
         for row in [*self._view.service_rows(name)]:
             record = row.record
             texts = [f"{record.id} is not in DNS: {reason}"] if reason else []
-            texts += field_warnings(record)
+            texts += address_warnings(record)
             found += (Cause(text, row.node.name, record.name, record.id) for text in texts)
             yield
         return found

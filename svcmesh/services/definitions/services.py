@@ -311,24 +311,25 @@ def definition_to_json(definition: ServiceDefinition) -> dict[str, object]:
 
 
 def definition_warnings(definition: ServiceDefinition) -> tuple[str, ...]:
-    """Return warnings about a name that DNS cannot serve, and about unusable fields."""
-    return *dns_warnings("Service", definition.name), *field_warnings(definition.record)
-
-
-def field_warnings(record: ServiceRecord) -> list[str]:
-    """Return warnings about an unusable address, and about a field that has no effect."""
-    found, address = [], record.address
-    if address and not (normalize_address(address) or _HOST_NAME.fullmatch(address)):
+    """Return the warnings for the log and `validate`, which include harmless fields."""
+    found = [*dns_warnings("Service", definition.name), *address_warnings(definition.record)]
+    if definition.record.enable_tag_override:
         found.append(
-            f'Service "{record.id}" cannot be reached: its address "{address}" is neither an '
-            "IP address nor a host name"
-        )
-    if record.enable_tag_override:
-        found.append(
-            f'Service "{record.id}": enable_tag_override has no effect, because only the '
+            f'Service "{definition.id}": enable_tag_override has no effect, because only the '
             "service's own agent can change its tags"
         )
-    return found
+    return tuple(found)
+
+
+def address_warnings(record: ServiceRecord) -> list[str]:
+    """Return a warning if no client can connect to the service's address."""
+    address = record.address
+    if not address or normalize_address(address) or _HOST_NAME.fullmatch(address):
+        return []
+    return [
+        f'Service "{record.id}" cannot be reached: its address "{address}" is neither an '
+        "IP address nor a host name"
+    ]
 
 
 def dns_warnings(what: str, name: str) -> list[str]:

@@ -131,7 +131,6 @@ def test_unusable_definitions_are_reported_until_they_are_corrected(cluster):
         ("shop.api", {}, "contains a dot"),
         ("x" * 64, {}, "63 bytes"),
         ("web", {"Address": "10.0.0.1:80"}, "neither an IP address"),
-        ("web", {"EnableTagOverride": True}, "has no effect"),
         ("web", {"Check": {"TCP": "10.1.0.1", "Interval": "1h"}}, "can never pass"),
     ]:
         s1.register(name, 80, ID="one", **fields)
@@ -141,7 +140,7 @@ def test_unusable_definitions_are_reported_until_they_are_corrected(cluster):
         assert warning in str(why["Problems"])
         is_in_dns = len(name) < 64 and s1.dns(f"{name}.service").code == "NOERROR"
         assert why["Instances"][0]["Answered"] == is_in_dns
-    s1.register("web", 80, ID="one")
+    s1.register("web", 80, ID="one", EnableTagOverride=True)  # Patroni always sends this field.
     assert "definition" not in str(s1.get("agent/doctor")["Problems"])
 
 

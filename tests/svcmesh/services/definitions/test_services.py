@@ -342,3 +342,8 @@ def test_sidecar_has_a_token_unless_the_tokens_of_its_service_were_removed(own, 
     definition = defined(Token="parent", Connect={"SidecarService": {"Token": own}})
     assert sidecar_of(definition, port=1).token == used
     assert sidecar_of(definition.without_tokens(), port=1).token == ""
+
+
+def test_tag_override_gets_a_warning_for_the_log():
+    (warning,) = definition_warnings(parse({"Name": "web", "EnableTagOverride": True}))
+    assert "enable_tag_override has no effect" in warning
