@@ -171,7 +171,7 @@ def _definition(
     # Consul's clients echo these internal fields back.
     fields.skip("ProxyHTTP", "ProxyGRPC")
     fields.reject_unsupported(UNSUPPORTED)
-    fields.finish()
+    fields.finish(misplaced={"script": 'args = ["PROGRAM", "ARGUMENT", ...]'})
     if not name:
         raise fields.error("Missing check name")
     if status and status not in _STATUSES:

@@ -79,3 +79,8 @@ def test_import_rejects_an_external_definition_that_would_lose_a_field():
     fields = JsonFields({"Name": "c", "Definition": {"Later": 1}}, DecodeOptions(is_lossless=True))
     with pytest.raises(FieldError, match="Later"):
         parse_check(fields, "node")
+
+
+def test_obsolete_script_field_gets_advice_to_use_a_list():
+    with pytest.raises(FieldError, match=r"check.script \(did you mean args = \["):
+        parse_check_definition({"id": "c", "script": "true"}, where="check", strict=True)
