@@ -189,7 +189,7 @@ class _Check(Struct, eq=False):
     is_new: bool = True
     """Whether the check has had no result or TTL update yet."""
     is_unconfirmed: bool = False
-    """Whether the status was restored after a crash, and no probe has finished since."""
+    """Whether the status was restored but is in doubt, and no probe has finished since."""
     is_ttl_restored: bool = False
     """Whether a restart of the agent began the current TTL period, instead of a heartbeat."""
     heap_at: float = inf
@@ -199,6 +199,12 @@ class _Check(Struct, eq=False):
     def deadline_at(self) -> float:
         """The earliest of the check's deadlines."""
         return min(self.run_at, self.expire_at, self.publish_at, self.deregister_at)
+
+    @property
+    def has_unconfirmed_tag(self) -> bool:
+        """Whether the check's tag is on only because of a result from before a restart."""
+        is_tag_on = bool(self.definition.tag) and self.status is HealthStatus.PASSING
+        return is_tag_on and self.is_unconfirmed
 
 
 _HeapEntry = tuple[float, int, str]
@@ -320,13 +326,18 @@ class CheckTable:
             self._cancel_run(old)
         return self._drain_effects()
 
-    def run_soon(self, check_id: str, *, is_after_crash: bool) -> None:
+    def run_soon(self, check_id: str, *, is_unconfirmed: bool) -> None:
         """Queue a newly added check for an early first run, as its saved state may be stale.
 
-        After a crash, which may also have hit the service, that run ignores the failure thresholds.
+        With `is_unconfirmed`, that run ignores the failure thresholds.
         """
-        self._checks[check_id].is_unconfirmed = is_after_crash
-        self._untried.append(check_id)
+        check = self._checks[check_id]
+        check.is_unconfirmed = is_unconfirmed
+        if check.has_unconfirmed_tag:
+            # A wrong tag misdirects writes, so it must not wait behind unresponsive targets.
+            self._untried.appendleft(check_id)
+        else:
+            self._untried.append(check_id)
 
     def restore_ttl(self, check_id: str, *, latest_at: float) -> None:
         """Mark a newly added TTL check as restored, and make it expire by `latest_at`."""
@@ -357,7 +368,7 @@ class CheckTable:
         check.run_at = min(check.next_at, now + self._rng.uniform(0, SPREAD_S_MAX))
         is_retargeted = old is not None and old.definition.source != definition.source
         check.is_output_obsolete = is_retargeted or not check.output
-        if check.status is HealthStatus.CRITICAL or is_retargeted:
+        if check.status is HealthStatus.CRITICAL or is_retargeted or check.is_unconfirmed:
             self._untried.append(definition.id)
 
     # -- inputs ----- -----------------------------------------------------------------------
@@ -499,7 +510,9 @@ class CheckTable:
         definition, status = check.definition, result.status
         if status is not HealthStatus.CRITICAL:
             check.successes, check.failures = check.successes + 1, 0
-            if check.successes < definition.success_before_passing:
+            is_too_early = check.successes < definition.success_before_passing
+            # A warning counts as a success here, but it turns a tag off.
+            if is_too_early and not check.has_unconfirmed_tag:
                 return
         else:
             check.successes, check.failures = 0, check.failures + 1

@@ -63,8 +63,10 @@ class Host:
         self.disk = Disk(None, journaled=REGISTRATIONS)
         self.boot_id = "first boot"
         self.probes = 0
+        self.results = {}
+        """The status of TCP probes that do not pass, by address."""
         monkeypatch.setattr(WorkerThread, "run", self._write)
-        monkeypatch.setattr(TcpProbe, "probe", self._probe)
+        monkeypatch.setattr(TcpProbe, "probe", lambda probe, _: self._probe(probe))
         monkeypatch.setattr(sidecars, "is_port_in_use", lambda *_: False)
         monkeypatch.setattr(last_states, "boot_id", lambda: self.boot_id)
         for module in (local, last_states):
@@ -74,10 +76,10 @@ class Host:
         await asyncio.sleep(WRITE_S)
         return call()
 
-    async def _probe(self, _):
+    async def _probe(self, probe):
         self.probes += 1
         await asyncio.sleep(PROBE_S)
-        return ProbeResult(HealthStatus.PASSING, "connected")
+        return ProbeResult(self.results.get(probe.address, HealthStatus.PASSING), "connected")
 
     def start(self, services=(), checks=(), **settings):
         """Start with the given definitions from configuration files, and return `LocalState`."""

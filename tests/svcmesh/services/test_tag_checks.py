@@ -9,7 +9,7 @@ from svcmesh.catalog.replica.bodies import encode_body
 from svcmesh.errors import ConfigError
 from svcmesh.services.definitions.check_parsing import check_to_json, parse_check_definition
 from svcmesh.services.definitions.consul_versions import too_new_for
-from tests.svcmesh.services.host import defined, settle
+from tests.svcmesh.services.host import PROBE_S, defined, settle
 from tests.virtual import in_virtual_time
 
 PASSING, WARNING, CRITICAL = HealthStatus.PASSING, HealthStatus.WARNING, HealthStatus.CRITICAL
@@ -108,6 +108,44 @@ async def test_registered_tag_check_and_its_result_survive_a_restart(host):
     host.start()
     assert tags(host) == ("primary",)
     await host.stop()
+
+
+def probed_database(interval):
+    thresholds = {"SuccessBeforePassing": 3, "FailuresBeforeCritical": 3}
+    return defined(
+        "db", Check={"TCP": "db:1", "Interval": interval, "Tag": "primary", **thresholds}
+    )
+
+
+@pytest.mark.parametrize("result", [PASSING, WARNING, CRITICAL])
+@pytest.mark.parametrize("event", ["stop", "crash", "stop and reload"])
+@in_virtual_time
+async def test_restored_tag_stays_until_an_immediate_run_decides(host, event, result):
+    host.start([probed_database("1s")])
+    await sleep(10)
+    await (host.crash() if event == "crash" else host.stop())
+    host.results["db:1"] = result
+    others = defined(Checks=[{"TCP": "web:1", "Interval": "1h"}] * 20)
+    if event == "stop and reload":
+        host.start([probed_database("2h")])
+        await settle()
+        await host.local.reconfigure([probed_database("1h")])
+    else:
+        host.start([others, probed_database("1h")])
+    await sleep(PROBE_S / 2)
+    assert tags(host) == ("primary",)
+    await sleep(PROBE_S)
+    assert tags(host) == (("primary",) if result is PASSING else ())
+    await host.stop()
+
+
+@in_virtual_time
+async def test_restart_does_not_turn_a_tag_on_before_its_threshold(host):
+    for _ in range(2):
+        host.start([probed_database("1h")])
+        await sleep(2 * PROBE_S)
+        assert tags(host) == ()
+        await host.stop()
 
 
 @in_virtual_time

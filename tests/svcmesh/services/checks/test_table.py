@@ -223,7 +223,7 @@ def test_only_the_first_probe_after_a_crash_ignores_failure_thresholds(
         failures_before_warning=2, failures_before_critical=3, success_before_passing=2
     )
     bench.put(definition, state=ProbeResult(restored, "saved"))
-    bench.table.run_soon("c", is_after_crash=True)
+    bench.table.run_soon("c", is_unconfirmed=True)
     if new_interval_s:
         bench.put(replace(definition, interval_s=new_interval_s))
     bench.run(0.001)

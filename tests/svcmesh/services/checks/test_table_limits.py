@@ -181,7 +181,7 @@ def test_alias_expires_its_service_unless_it_recovers(statuses, expired):
 def test_registering_again_does_not_confirm_a_status_from_before_a_crash():
     bench = Bench(outcome=results(CRITICAL))
     bench.put(check(failures_before_critical=3), state=OK)
-    bench.table.run_soon("c", is_after_crash=True)
+    bench.table.run_soon("c", is_unconfirmed=True)
     bench.put(check(failures_before_critical=3))
     bench.run(0)
     assert bench.table["c"].status is CRITICAL
