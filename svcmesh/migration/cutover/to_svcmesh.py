@@ -97,16 +97,17 @@ class StoreCutover:
         if missing := [*await self._missing(), *await self._risks()]:
             raise SvcmeshError("the store cannot move yet\n" + "\n".join(missing))
         try:
-            last_s = await self._copy_all()
+            await self._copy_all()
             if not self._request.is_dry:
                 await self._switch()
                 return
+            pause_s = await self._rehearse_pause()
         except SvcmeshError:
             await self._drop_copy()
             raise
         await self._drop_copy()
         self._report.add_line(
-            f"The store can move. Requests would pause for about {last_s + 1:.0f} s"
+            f"The store can move. Requests would pause for about {pause_s + 1:.0f} s"
         )
 
     async def _drop_copy(self) -> None:
@@ -166,8 +167,8 @@ class StoreCutover:
             self._report.add_line(f"Warning: {risk}")
         return []
 
-    async def _copy_all(self) -> float:
-        """Copy the snapshot and catch up on changes. Return the last pass's duration in seconds."""
+    async def _copy_all(self) -> None:
+        """Copy the snapshot and catch up on changes."""
         began_at = self._time()
         self._mesh_indexes = await read_mesh_indexes(self._consul, at=self._leader)
         await self._copy.begin()
@@ -181,7 +182,12 @@ class StoreCutover:
             before_s, took_s = took_s, await self._catch_up()
             if took_s > CONVERGENCE_RATIO * before_s:
                 break
-        return took_s
+
+    async def _rehearse_pause(self) -> float:
+        """Run the reads and copies of the pause while Consul serves. Return their seconds."""
+        began_at = self._time()
+        await self.read_last()
+        return self._time() - began_at
 
     async def _catch_up(self) -> float:
         began_at = self._time()
@@ -263,20 +269,19 @@ class StoreCutover:
             for peer in self._consul.peers
         ]
         await self._copy.finish(at=self._leader, term=self._term, voters=voters)
-        await self._check_mesh_unchanged()
-        if (
-            self._is_single
-            and await self._copy.catch_up(at=self._leader)
-            and not self._request.is_sure
-        ):
+        changed = await changed_mesh_records(self._consul, self._mesh_indexes, at=self._leader)
+        has_late_writes = self._is_single and await self._copy.catch_up(at=self._leader) > 0
+        if self._request.is_dry:
+            return  # Requests are not paused, so changes are expected.
+        self._check_mesh_unchanged(changed)
+        if has_late_writes and not self._request.is_sure:
             raise SvcmeshError(
                 f"a client is writing directly to the only Consul server, {self._leader}, and its "
                 "last writes would be lost: stop that client, or pass -yes"
             )
 
-    async def _check_mesh_unchanged(self) -> None:
+    def _check_mesh_unchanged(self, changed: Sequence[str]) -> None:
         """Abort if service mesh records changed after the snapshot. With `-yes`, only warn."""
-        changed = await changed_mesh_records(self._consul, self._mesh_indexes, at=self._leader)
         if not changed:
             return
         problem = f"{' and '.join(changed)} changed in Consul during the cutover"

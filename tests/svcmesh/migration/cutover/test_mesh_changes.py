@@ -14,7 +14,7 @@ from svcmesh.migration.cutover.request import CutoverRequest, CutoverStatus
 
 
 async def copy_while_changing(
-    monkeypatch: pytest.MonkeyPatch, records: str | None, *, is_sure: bool = False
+    monkeypatch: pytest.MonkeyPatch, records: str | None, **options: bool
 ) -> list[str]:
     """Copy a store whose `records` change right after the snapshot, and return the warnings."""
     indexes = dict.fromkeys(PATHS.values(), 7)
@@ -24,7 +24,7 @@ async def copy_while_changing(
     if records is not None:
         copy.begin.side_effect = lambda: indexes.update({PATHS[records]: 8})
     monkeypatch.setattr(to_svcmesh, "StoreCopy", lambda *_, **__: copy)
-    request, report = CutoverRequest("", is_sure=is_sure), CutoverStatus()
+    request, report = CutoverRequest("", **options), CutoverStatus()
     cutover = to_svcmesh.StoreCutover(MagicMock(), consul, request, report, asyncio.Event())
     await cutover._copy_all()
     await cutover.read_last()
@@ -44,6 +44,10 @@ async def test_change_aborts_the_cutover(monkeypatch: pytest.MonkeyPatch, record
 async def test_change_is_only_a_warning_with_yes(monkeypatch: pytest.MonkeyPatch) -> None:
     (warning,) = await copy_while_changing(monkeypatch, "intentions", is_sure=True)
     assert "intentions changed in Consul" in warning
+
+
+async def test_dry_run_expects_changes(monkeypatch):
+    assert await copy_while_changing(monkeypatch, "intentions", is_dry=True) == []
 
 
 async def test_failed_read_is_ignored_only_if_the_mesh_is_disabled() -> None:
