@@ -182,6 +182,12 @@ class Authorizer:
             found = self._readable_together[resources] = tuple(map(self.readable, resources))
         return found
 
+    def prefetch(self, resource: Resource, names: Iterable[str]) -> None:
+        """Announce checks of read access to `names`, which need not be in the catalog.
+
+        Only an authorizer that needs remote calls (`deferred_authorizer.py`) reads the names.
+        """
+
     def reads_all(self, resource: Resource) -> bool:
         """Return whether every name of `resource` is readable, so results need no filtering."""
         return self.readable(resource) is ALL_READABLE

@@ -15,15 +15,21 @@ T = TypeVar("T")
 
 ATTEMPTS_MAX: Final = 32
 """Maximum attempts per operation. Each retry may need another undecided permission."""
+NARROW_ATTEMPTS: Final = 8
+"""An operation that needs more attempts than this is taken to filter a list of names."""
 
 IS_DECIDING: Final[ContextVar[bool]] = ContextVar("is_deciding", default=False)
 """Whether a caller up the stack handles `UndecidedError`. If not, undecided access is denied."""
 
 
 class UndecidedError(Exception):
-    """A permission cannot be decided locally. Await `decide` to fetch the decision, then retry."""
+    """A permission cannot be decided locally. Await `decide` to fetch the decision, then retry.
 
-    def __init__(self, decide: Callable[[], Awaitable[None]]) -> None:
+    If its argument is true, `decide` also fetches the decisions on all known names of the same
+    resource type, so that the number of attempts does not grow with the length of a list.
+    """
+
+    def __init__(self, decide: Callable[[bool], Awaitable[None]]) -> None:
         super().__init__()
         self.decide = decide
 
@@ -39,12 +45,12 @@ async def decided(begin: Callable[[], Awaitable[T] | T]) -> T:
     """
     token = IS_DECIDING.set(True)
     try:
-        for _ in range(ATTEMPTS_MAX):
+        for attempt in range(ATTEMPTS_MAX):
             try:
                 found = begin()
                 return await found if isinstance(found, Awaitable) else found
             except UndecidedError as error:
-                await error.decide()
+                await error.decide(attempt >= NARROW_ATTEMPTS)
         raise SvcmeshError("the request needs too many successive ACL permission lookups")
     finally:
         IS_DECIDING.reset(token)

@@ -184,6 +184,7 @@ def _create_coexistence(
         datacenter=at_start.datacenter,
         running=running,
         view=catalog.view,
+        changes=catalog.change_log,
         others=CatalogNodes(catalog.view, catalog.readiness, own_name=at_start.node_name),
         node=node,
         service=partial(local_service_json, at_start),

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
-from svcmesh.api.common.authorization import reauthorize, result_filter_of
+from svcmesh.api.common.authorization import authorizer_of, reauthorize, result_filter_of
 from svcmesh.api.common.blocking import ReadService
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import read_options
@@ -58,6 +58,7 @@ async def list_(reads: ReadService, call: Call) -> Response:
     name, events = call.param("name") or "", call.components.events
 
     def readable() -> list[UserEvent]:
+        authorizer_of(call).prefetch(Resource.EVENT, (one.name for one in events.recent(name)))
         # A watch repeats every listed event unless its index identifies one of them.
         keep = result_filter_of(call).named(Resource.EVENT, lambda event: event.name)
         return list(filter(keep, events.recent(name)))

@@ -7,14 +7,18 @@ polled every `POLL_INTERVAL_S` seconds, and sooner after a catalog change.
 import asyncio
 import zlib
 from collections.abc import Awaitable, Callable
-from typing import Final
+from functools import partial
+from typing import Final, TypeVar
 
+from svcmesh.acl.deferred_authorizer import IS_DECIDING, decided
 from svcmesh.api.common.authorization import reauthorize
 from svcmesh.api.common.blocking import ReadService
 from svcmesh.api.common.parameters import wait_options
 from svcmesh.api.components import Call, Handler
 from svcmesh.catalog.view.topics import CHECKS, INSTANCES, NODES
 from svcmesh.net.http.messages import Response
+
+T = TypeVar("T")
 
 POLL_INTERVAL_S: Final = 1.0
 SETTLE_S: Final = 0.1
@@ -44,9 +48,9 @@ def with_hash_blocking(
         while True:
             if known_index and rest_s is not None and (extra_s := rest_s(call)) > 0:
                 await reads.waiting.next_change((), min(loop.time() + extra_s, deadline_at))
-                await reauthorize(call)
+                await _step(reauthorize, call)
             polled_at = loop.time()
-            response = await handler(call)
+            response = await _step(handler, call)
             index = response.headers.setdefault(INDEX, index_of(response.body))
             if index != str(known_index) or reads.waiting.is_closed or loop.time() >= deadline_at:
                 return response
@@ -55,9 +59,17 @@ def with_hash_blocking(
                 next_poll_at = max(loop.time() + SETTLE_S, polled_at + POLL_INTERVAL_S_MIN)
                 # With no topics, only shutdown ends this wait early.
                 await reads.waiting.next_change((), min(next_poll_at, deadline_at))
-            await reauthorize(call)
+            await _step(reauthorize, call)
 
     return handle
+
+
+def _step(run: Callable[[Call], Awaitable[T]], call: Call) -> Awaitable[T]:
+    """Run one step of a query, and repeat only that step if it needs ACL decisions from Consul.
+
+    Decisions expire while a query blocks, and repeating the whole request would restart its wait.
+    """
+    return decided(partial(run, call)) if IS_DECIDING.get() else run(call)
 
 
 def index_of(content: bytes) -> str:

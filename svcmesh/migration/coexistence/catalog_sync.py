@@ -16,6 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import CheckRecord, HealthStatus, is_maintenance
+from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.topics import node_checks_topic, node_topic
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.errors import SvcmeshError
@@ -71,6 +72,7 @@ class Agent(Struct, frozen=True):
     datacenter: str
     running: ActiveServices
     view: CatalogView
+    changes: ChangeLog
     others: OtherNodes
     """Other nodes, according to the svcmesh catalog."""
     node: Callable[[], Json]

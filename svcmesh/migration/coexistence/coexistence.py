@@ -16,6 +16,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
 from svcmesh.migration.coexistence.catalog_sync import Agent, CatalogSyncer
+from svcmesh.migration.coexistence.known_names import known_names
 from svcmesh.migration.coexistence.mesh import CoexistenceMesh
 from svcmesh.migration.coexistence.mesh_replica import ConsulMesh
 from svcmesh.migration.coexistence.mesh_signing import ConsulAuthority
@@ -127,14 +128,13 @@ class Coexistence:
             return own
         agent = self._agent
 
-        def companions(resource: Resource) -> Iterable[str]:
-            match resource:
-                case Resource.NODE:
-                    return (member.name for member in self._lan.members())
-                case Resource.SERVICE:
-                    return (service.name for service in agent.running.services.values())
-                case _:
-                    return ()
+        def companions(resource: Resource, is_list: bool) -> Iterable[str]:
+            if resource is Resource.NODE:
+                yield from (member.name for member in self._lan.members())
+            elif resource is Resource.SERVICE:
+                yield from (service.name for service in agent.running.services.values())
+            if is_list:
+                yield from known_names(agent.view, agent.changes, resource)
 
         self._tokens = ConsulTokens(own, self._local_servers, self.active_store, config, companions)
         return self._tokens

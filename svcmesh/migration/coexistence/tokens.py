@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct
@@ -39,6 +40,8 @@ SELF: Final = "/v1/acl/token/self"
 AUTHORIZE: Final = "/v1/internal/acl/authorize"
 NEEDS_MAX: Final = 64
 """Maximum number of permissions checked in one request."""
+REQUESTS_MAX: Final = 8
+"""Maximum concurrent requests for one list. Consul limits the connections of each client."""
 TOKENS_MAX: Final = 4096
 DECISIONS_MAX: Final = 65_536
 """Maximum number of cached authorization decisions per token."""
@@ -51,8 +54,11 @@ UNKNOWN_S: Final = 1.0
 NOT_FOUND: Final = "ACL not found"
 DISABLED: Final = "ACL support disabled"
 
-Companions = Callable[[Resource], Iterable[str]]
-"""Returns the names of a resource type whose read permissions are worth prefetching."""
+Companions = Callable[[Resource, bool], Iterable[str]]
+"""Returns the names of a resource type whose read permissions are worth prefetching.
+
+The second argument says whether the request filters a list.
+"""
 
 
 class ConsulToken(Struct, eq=False):
@@ -99,9 +105,15 @@ class ConsulAuthorizer(Authorizer):
         found = self._token.decisions.get(need)
         if found is None:
             if IS_DECIDING.get():
-                raise UndecidedError(lambda: self._tokens.decide(self._token, need))
+                raise UndecidedError(partial(self._tokens.decide, self._token, need))
             self._tokens.decide_soon(self._token, need)
         return found is True
+
+    def prefetch(self, resource: Resource, names: Iterable[str]) -> None:
+        """Raise one `UndecidedError` for all undecided `names`, if the caller can wait."""
+        needs = [RequiredAccess(resource, AccessLevel.READ, name) for name in dict.fromkeys(names)]
+        if IS_DECIDING.get() and any(need not in self._token.decisions for need in needs):
+            raise UndecidedError(lambda _: self._tokens.decide_all(self._token, needs))
 
     def allows_tree(self, resource: Resource, access: AccessLevel, prefix: str) -> bool:
         """Check only `prefix` itself, because Consul's API cannot authorize a whole subtree."""
@@ -253,7 +265,7 @@ class ConsulTokens:
 
     # -- authorization ---------------------------------------------------------------------------
 
-    async def decide(self, token: ConsulToken, need: RequiredAccess) -> None:
+    async def decide(self, token: ConsulToken, need: RequiredAccess, is_list: bool) -> None:
         """Fetch and cache Consul's decision on `need`, prefetching related read permissions.
 
         Raises:
@@ -261,14 +273,19 @@ class ConsulTokens:
         """
         names = dict.fromkeys([need.name])
         if need.access is AccessLevel.READ:
-            names |= dict.fromkeys(self._companions(need.resource))
+            names |= dict.fromkeys(self._companions(need.resource, is_list))
+        await self.decide_all(token, [need._replace(name=name) for name in names])
+
+    async def decide_all(self, token: ConsulToken, needs: Iterable[RequiredAccess]) -> None:
+        """Fetch and cache the decisions that are not cached yet. Raises like `decide`."""
         if len(token.decisions) > DECISIONS_MAX:
             token.decisions.clear()
-        needs = [RequiredAccess(need.resource, need.access, name) for name in names]
-        needs = [access for access in needs if access not in token.decisions]
-        parts = [needs[at : at + NEEDS_MAX] for at in range(0, len(needs), NEEDS_MAX)]
-        for found in await asyncio.gather(*(self._authorize(token, part) for part in parts)):
-            token.decisions |= found
+        missing = [need for need in needs if need not in token.decisions]
+        parts = [missing[at : at + NEEDS_MAX] for at in range(0, len(missing), NEEDS_MAX)]
+        for at in range(0, len(parts), REQUESTS_MAX):
+            requests = (self._authorize(token, part) for part in parts[at : at + REQUESTS_MAX])
+            for found in await asyncio.gather(*requests):
+                token.decisions |= found
 
     def decide_soon(self, token: ConsulToken, need: RequiredAccess) -> None:
         """Fetch the decision on `need` in the background, for callers that cannot wait."""
@@ -289,7 +306,7 @@ class ConsulTokens:
                 while token.pending:
                     need = next(iter(token.pending))
                     if need not in token.decisions:
-                        await self.decide(token, need)
+                        await self.decide(token, need, is_list=False)
                     del token.pending[need]
                     has_changed = True
         finally:

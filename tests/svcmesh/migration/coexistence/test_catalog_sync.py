@@ -10,6 +10,7 @@ import pytest
 from msgspec import structs
 
 from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.migration.coexistence import catalog_sync as module
 from svcmesh.migration.coexistence.catalog_sync import Agent, CatalogSyncer
 from svcmesh.services.checks.table import CheckState
@@ -48,6 +49,7 @@ def agent(*services: dict[str, Any]) -> Agent:
         config_file_token=str,
         place=lambda: None,  # unused
         members=int,
+        changes=ChangeLog(started_utc=0.0),
         expect_no_peers=lambda: None,
     )
 

@@ -22,6 +22,12 @@ from tests.builders import new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
 from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
 
+NODES = [f"n{number}" for number in range(1, 601)]
+
+
+def companions(_resource, is_list):
+    return NODES if is_list else NODES[:2]
+
 
 class ConsulAccess:
     """Mimics Consul 1.8.7's ACL endpoints, with one token that can read only node n1."""
@@ -66,7 +72,7 @@ def run(
             own = MagicMock()
             own.find = AsyncMock(return_value=ResolvedToken("own", EVERYTHING))
             config = load_config({"dev": True, "hcl": [hcl]}, []).acl
-            tokens = ConsulTokens(own, servers, active_store, config, lambda _: ["n1", "n2"])
+            tokens = ConsulTokens(own, servers, active_store, config, companions)
             try:
                 await test(tokens, access, one, active_store)
             finally:
@@ -101,6 +107,36 @@ def test_token_and_decisions_are_cached() -> None:
             "/v1/internal/acl/authorize",
         ]
         assert (await tokens.find("good")) is tokens.known("good")
+
+    run(test)
+
+
+@pytest.mark.parametrize("is_in_catalog", [True, False])
+def test_long_list_is_filtered_with_few_requests(is_in_catalog):
+    names = NODES if is_in_catalog else ["n1", *(f"other-{name}" for name in NODES)]
+
+    async def test(tokens, _access, one, _tracker):
+        authorizer = await authorizer_of(tokens)
+
+        def readable():
+            if not is_in_catalog:
+                authorizer.prefetch(Resource.NODE, names)
+            return [
+                name for name in names if authorizer.allows(Resource.NODE, AccessLevel.READ, name)
+            ]
+
+        assert await decided(readable) == ["n1"]
+        assert len(one.requests) < 20
+
+    run(test)
+
+
+def test_requests_for_single_names_do_not_fetch_the_whole_catalog():
+    async def test(tokens, _access, one, _tracker):
+        authorizer = await authorizer_of(tokens)
+        for name in NODES[:20]:
+            await reads(authorizer, name)
+        assert sum(len(json.loads(request.body)) for request in one.requests[1:]) == 20
 
     run(test)
 
