@@ -97,6 +97,29 @@ class QueryNames:
             return RemoteQuery(lambda: self._fetched(query, pool, client))
         return self._answer(query, pool, client)
 
+    async def remote_result(self, name: str, datacenter: str, client: str) -> QueryResult | None:
+        """Return what `look_up` gets from other datacenters, or None if it asks none.
+
+        `datacenter` stores the query, and is empty for the local one. Run this in its own task,
+        because it sets the task's ACL token.
+
+        Raises:
+            SvcmeshError: The query is unknown, or it has no result because a request failed.
+        """
+        if datacenter:
+            return await self._named_result(datacenter, name, client)
+        query, _ = self._engine.resolve(name)
+        if not has_failover(query):
+            return None
+        if query.token and self._token is not None:
+            result = await self._result_with_query_token(name, client)
+            return result if result.failovers or not result.rows else None
+        pool = self._selected(Selection.of(query))
+        local = await pool.fetch() if isinstance(pool, PendingLookup) else pool
+        if isinstance(local, RemoteLookupFailure) or len(local):
+            return None
+        return await self._failover_result(query)
+
     async def _fetched(
         self, query: QueryRecord, pool: PendingLookup[ServicePool], client: str
     ) -> QueryAnswer | None:
@@ -160,10 +183,8 @@ class QueryNames:
         """Execute a query with its own stored ACL token instead of the agent's default token."""
 
         async def ask() -> QueryAnswer | None:
-            self._use_default_token()
-            source = QuerySource(address=client, stale_s_max=self._requester().stale_s_max)
             try:
-                outcome = await self._queries.execute(name, source)
+                outcome = await self._result_with_query_token(name, client)
             except SvcmeshError:
                 return None
             return self._to_answer(query, outcome, rng=None)
@@ -172,11 +193,8 @@ class QueryNames:
 
     def _execute_failover(self, query: QueryRecord) -> RemoteQuery:
         async def ask() -> QueryAnswer | None:
-            self._use_default_token()
             try:
-                outcome = await self._failover.execute(
-                    query, limit=INSTANCES_MAX, requester=self._requester()
-                )
+                outcome = await self._failover_result(query)
             except QueryUnavailableError:
                 # Respond with SERVFAIL, because resolvers would cache NXDOMAIN.
                 return None
@@ -186,11 +204,8 @@ class QueryNames:
 
     def _execute_remote(self, datacenter: str, name: str, client: str) -> RemoteQuery:
         async def ask() -> QueryAnswer | None:
-            self._use_default_token()
             try:
-                outcome = await self._failover.execute_named(
-                    datacenter, name, client=client, requester=self._requester()
-                )
+                outcome = await self._named_result(datacenter, name, client)
             except (QueryNotFoundError, NoPathError):
                 return self._empty_answer()
             except SvcmeshError:
@@ -199,6 +214,21 @@ class QueryNames:
             return self._to_answer(outcome.query, outcome, rng=None)
 
         return RemoteQuery(ask)
+
+    async def _result_with_query_token(self, name: str, client: str) -> QueryResult:
+        self._use_default_token()
+        source = QuerySource(address=client, stale_s_max=self._requester().stale_s_max)
+        return await self._queries.execute(name, source)
+
+    async def _failover_result(self, query: QueryRecord) -> QueryResult:
+        self._use_default_token()
+        return await self._failover.execute(query, limit=INSTANCES_MAX, requester=self._requester())
+
+    async def _named_result(self, datacenter: str, name: str, client: str) -> QueryResult:
+        self._use_default_token()
+        return await self._failover.execute_named(
+            datacenter, name, client=client, requester=self._requester()
+        )
 
     def _use_default_token(self) -> None:
         """Use the agent's default ACL token for the RPCs that this task makes next."""
