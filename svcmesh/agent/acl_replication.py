@@ -123,6 +123,8 @@ class ReplicationFailure(Struct, frozen=True, array_like=True):
     since_ns_utc: int
     has_replica: bool = True
     """False if the datacenter has never replicated ACLs."""
+    mesh_denial: str = ""
+    """See `AclReplicationStatus`. Servers of release 1.7.0 do not send it."""
 
 
 class GetReplicationFailure(Rpc[ReplicationFailure], frozen=True):
@@ -216,7 +218,12 @@ class AclReplicator:
     def failure(self) -> ReplicationFailure:
         """This server's failure to replicate, or on a follower to reach the primary's ACLs."""
         reason = self._explain(self.status.failure)
-        return ReplicationFailure(reason, self.status.failing_since_ns_utc, self._has_replica)
+        return ReplicationFailure(
+            reason,
+            self.status.failing_since_ns_utc,
+            self._has_replica,
+            self._explain(self.status.mesh_denial),
+        )
 
     def _explain(self, error: str) -> str:
         if error == NOT_FOUND:

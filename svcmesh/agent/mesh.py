@@ -8,6 +8,7 @@ from typing import Final, Protocol
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.acl.server_sync import ServerSync
 from svcmesh.agent.reloading import CurrentConfig
+from svcmesh.api.components import AclReplicationStatus
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.config import AgentConfig
 from svcmesh.diagnostics.detectors.mesh import OVERDUE_S, MeshFacts
@@ -77,11 +78,12 @@ def mesh_record_tasks(
     store: ConsistentStore,
     remote: DatacenterRpc,
     resolver: AclResolver | None,
+    status: AclReplicationStatus | None,
 ) -> Iterator[Coroutine[None, None, None]]:
     """Yield a server's background task for cluster-wide mesh records.
 
     The primary datacenter writes the bootstrap configuration entries. Secondary datacenters
-    replicate the records from it.
+    replicate the records from it, and report a denied replication token in `status`.
     """
     if store.server is None or store.mesh is None:
         return
@@ -93,7 +95,7 @@ def mesh_record_tasks(
         from svcmesh.agent.mesh_replication import MeshReplicator
 
         replicator = MeshReplicator(
-            store.mesh, remote, resolver, primary=primary, datacenter=datacenter
+            store.mesh, remote, resolver, primary=primary, datacenter=datacenter, status=status
         )
         replicate = partial(restart_on_restore, store.server.state, replicator.run)
         yield _replicate_when_enabled(replicate, store.mesh, is_enabled=config.connect.enabled)

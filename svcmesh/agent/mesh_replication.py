@@ -17,6 +17,7 @@ from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.acl.token_sync import NOTHING, StateRevision
 from svcmesh.agent.acl_replication import check_secret
+from svcmesh.api.components import AclReplicationStatus
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.failure_streak import FailureStreak
@@ -132,8 +133,13 @@ class MeshReplicator:
         *,
         primary: str,
         datacenter: str,
+        status: AclReplicationStatus | None = None,
     ) -> None:
-        """Create a replicator from the datacenter `primary` to the local one, `datacenter`."""
+        """Create a replicator from the datacenter `primary` to the local one, `datacenter`.
+
+        A lasting denial of the replication token is recorded in `status`.
+        """
+        self._status = status or AclReplicationStatus()
         self._store, self._remote, self._resolver = store, remote, resolver
         self._primary, self._datacenter = primary, datacenter
 
@@ -146,7 +152,7 @@ class MeshReplicator:
         version, failures = NOTHING, FailureStreak()
         logged: tuple[int, str] | None = None
         while True:
-            pause_s = PAUSE_S
+            pause_s, denial = PAUSE_S, ""
             if self._store.is_leader:
                 try:
                     version, logged = await self._replicate(version), None
@@ -154,6 +160,8 @@ class MeshReplicator:
                 except SvcmeshError as error:
                     version, pause_s = NOTHING, RETRY_S
                     level = failures.record_for_log(now=time.monotonic())
+                    if level == logging.WARNING:
+                        denial = _denial(error)
                     if (level, str(error)) != logged:
                         logged = level, str(error)
                         logger.log(
@@ -161,6 +169,7 @@ class MeshReplicator:
                         )
             else:
                 version = NOTHING
+            self._status.mesh_denial = denial
             await asyncio.sleep(pause_s)
 
     def _secret(self) -> str:
@@ -236,6 +245,11 @@ class MeshReplicator:
         if not is_from_active_root(intermediate, primary):
             raise SvcmeshError("the new intermediate CA is not signed by the primary's active root")
         return replace(changed, key=key, intermediate=intermediate)
+
+
+def _denial(error: SvcmeshError) -> str:
+    """Return the primary's reason for refusing the token, or "" for any other error."""
+    return error.text if isinstance(error, RpcError) and error.code == ErrorCode.REFUSED else ""
 
 
 def _differs(table: MeshTable, record: Record) -> bool:

@@ -28,6 +28,7 @@ from svcmesh.mesh.mesh import Mesh
 from svcmesh.net.http import routing
 from svcmesh.net.tls.contexts import RpcStatus
 from svcmesh.queries.prepared import PreparedQueries
+from svcmesh.queries.result_cache import QueryResult
 from svcmesh.routing.router import Router
 from svcmesh.services.local import LocalState
 from svcmesh.store.store import ConsistentStore
@@ -68,6 +69,15 @@ class AclReplicationStatus(Struct):
     failure: str = ""
     """Why replication is failing. Empty if it works or has failed only once."""
     failing_since_ns_utc: int = 0
+    mesh_denial: str = ""
+    """Why the primary keeps denying the same token the service mesh's records, or empty."""
+
+
+class DnsQueries(Protocol):
+    """Executes prepared queries as DNS does (`svcmesh/dns/queries.py`)."""
+
+    async def remote_result(self, name: str, datacenter: str, client: str) -> QueryResult | None:
+        """Return what DNS gets from other datacenters, or None if it asks none."""
 
 
 class JoinTokenIssuer(Protocol):
@@ -123,6 +133,9 @@ class AgentComponents(Protocol):
 
     def record_denied_backup(self) -> None:
         """Record that ACLs denied a request of the snapshot agent."""
+
+    @property
+    def dns_queries(self) -> DnsQueries: ...
 
     @property
     def explainer(self) -> "Explainer": ...

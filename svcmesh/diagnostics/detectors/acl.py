@@ -21,11 +21,14 @@ class AclReplicationFailure(Struct, frozen=True):
 
     datacenter: str
     reason: str
+    """Empty if only the service mesh is affected."""
     since_utc: float
     is_replicated: bool = False
     """True if only this server failed, and a different server is replicating."""
     has_replica: bool = True
     """False if this datacenter has never replicated ACLs."""
+    mesh_denial: str = ""
+    """Why the primary denies the replication token the service mesh's records, or empty."""
 
 
 class AclFacts(Struct, frozen=True, kw_only=True):
@@ -146,6 +149,13 @@ def _enforcement_problems(facts: AclFacts, result_filter: ResultFilter) -> Itera
 
 def _replication_problem(failure: AclReplicationFailure, name: str) -> Problem:
     primary = failure.datacenter
+    if not failure.reason:
+        return _ACCESS.degraded(
+            f"the replication token cannot replicate the service mesh from {primary}: "
+            f"{failure.mesh_denial}",
+            "Changes to the CA, intentions and configuration entries do not arrive here. "
+            f'In {primary}, add operator = "write" to the policy of the replication token.',
+        )
     if not failure.has_replica:
         return ProblemSource(Subject.ACCESS, name).degraded(
             f"policies and tokens have never been replicated from {primary}: {failure.reason}",

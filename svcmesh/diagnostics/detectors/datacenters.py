@@ -35,7 +35,7 @@ def datacenter_problems(
         silent = f"no gossip from {servers}: either the datacenter or the network to it is down"
         yield source.degraded(
             "does not answer",
-            "Its KV store and services cannot be queried, and no prepared query fails over to it. "
+            "Its KV store and services cannot be queried, and DNS may return its last instances. "
             "Check its servers, and ports 8300 and 8302 between the datacenters.",
             since_utc=datacenter.failed_utc,
             causes=(Cause(datacenter.why or silent),),

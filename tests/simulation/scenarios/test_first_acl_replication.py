@@ -101,3 +101,22 @@ def test_tokens_from_before_a_rename_work_but_do_not_count_as_replicated(cluster
     t1.http("PUT", "agent/token/replication", {"Token": s1.token}, token=own)
     cluster.wait_until(lambda: t1.http("GET", "agent/self", token=own).status == 403)
     assert t1.dns("web.service") == FOUND
+
+
+def test_doctor_reports_a_replication_token_without_operator_until_its_advice_is_followed(cluster):
+    s1, t1, d1 = cluster.start("s1 t1 d1", secure=True)
+    path = f"acl/policy/{s1.get('acl/policy/name/replication')['ID']}"
+
+    s1.put(path, {"Name": "replication", "Rules": 'acl = "write"'})
+    cluster.wait_until(t1.doctor, within_s=400)
+    for node in t1, d1:
+        [problem] = node.get("agent/doctor")["Details"]
+        assert problem["Severity"] == "degraded"
+        assert 'add operator = "write"' in problem["Advice"]
+
+    s1.put(path, {"Name": "replication", "Rules": 'acl = "write" operator = "write"'})
+    cluster.wait_until(lambda: t1.doctor() == d1.doctor() == [], within_s=15)
+
+    s1.power_off()
+    cluster.advance(60)
+    assert "service mesh" not in str(t1.doctor())

@@ -181,6 +181,7 @@ def test_denied_replication_keeps_local_records_and_reports_the_error(
                 replicator.failure.reason,
                 replicator.status.failing_since_ns_utc,
                 False,
+                "",
             ]
         await tokens.put(TokenKind.REPLICATION, "copier")
         await until(lambda: not replicator.status.failure)
