@@ -37,8 +37,6 @@ NODE_MAINTENANCE: Final = "_node_maintenance"
 """ID of the check that maintenance mode adds to a node."""
 SERVICE_MAINTENANCE_PREFIX: Final = "_service_maintenance:"
 """Prefix of the ID of a service's maintenance check; the service ID follows."""
-CRASH_PREFIX: Final = "_service_crash:"
-"""Prefix of the ID of the check with which an agent of 1.6.0 reports an instance's crash."""
 KUBERNETES_ID_PREFIX: Final = "k8s:"
 """Prefix of the IDs of the service instances and checks that come from Kubernetes."""
 

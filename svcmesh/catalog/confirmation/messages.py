@@ -63,7 +63,7 @@ class Confirmation(Struct, frozen=True, array_like=True):
     raised: dict[str, CreateIndex] = {}
     """The final `CreateIndex` of each claim whose provisional one was too low."""
     members: MembersVersion | None = None
-    """The version of the server's member list. Release 1.5.0 sends none."""
+    """The version of the server's member list."""
 
 
 class ConfirmRecords(Rpc[Confirmation], frozen=True):

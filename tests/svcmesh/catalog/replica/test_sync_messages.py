@@ -130,7 +130,7 @@ def test_duplicate_reply_does_not_end_the_transfer() -> None:
     agent.receive_summaries(summary("b"))
     for after, through in ((0, 2), (0, 2), (2, 4)):
         agent.receive(answer(page("b", after, through)))
-    assert agent.last == Wants((Want(False, Origin(NodeId("b"), 1), 4, None, head=5),))
+    assert agent.last == Wants((Want(False, Origin(NodeId("b"), 1), 4, None),))
 
 
 def test_unanswered_request_is_resent_by_tcp() -> None:

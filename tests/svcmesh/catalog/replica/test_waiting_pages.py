@@ -4,7 +4,6 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import CheckRecord
-from svcmesh.catalog.replica import codec
 from svcmesh.catalog.replica.bodies import body_key, encode_body
 from svcmesh.catalog.replica.broadcast import pages_for_tree
 from svcmesh.catalog.replica.config import ReplicaConfig
@@ -49,12 +48,8 @@ def test_only_changes_that_make_no_instance_healthier_overtake_a_gap(old, new, i
     assert may_overtake(after, before) is is_shown_at_once
 
 
-@pytest.mark.parametrize("sends_head", [True, False], ids=["current", "1.6.0"])
 @pytest.mark.parametrize("event", ["join", "restart", "outage"])
-def test_critical_instances_never_pass_while_they_are_fetched(event, sends_head, monkeypatch):
-    if not sends_head:
-        pack = codec.pack_page
-        monkeypatch.setattr(codec, "pack_page", lambda page: pack(replace(page, head=0)))
+def test_critical_instances_never_pass_while_they_are_fetched(event):
     cluster = Cluster(1, config=ReplicaConfig(page_bytes=512))
     checker, names = TransferChecker(cluster), [f"web{n}" for n in range(20)]
     host, reader = cluster.start_many(2)

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.catalog.records import CRASH_PREFIX, ServiceRecord
+from svcmesh.catalog.records import ServiceRecord
 from svcmesh.catalog.replica.changes import (
     ExternalNode,
     NodeBound,
@@ -36,7 +36,6 @@ from tests.svcmesh.queries.records import query_record
 WEB, DB = ServiceRecord("web", "Web", tags=("blue",)), ExternalNode("db")
 PASSING, UNRUN = check("passing", "web"), check("critical", "web")
 FAILING = replace(UNRUN, output="refused", deregister_after_s=60)
-CRASH = check("critical", "web", CRASH_PREFIX + "web", output="killed")
 JOINED, LEFT = NodeBound("a", "a", is_alive=True), NodeUnbound("a")
 DOWN, UP = (NodeHealthChanged("a", is_alive) for is_alive in (False, True))
 INTERRUPTED = Arrival(interrupted={"a"})
@@ -126,7 +125,6 @@ def test_removed_critical_check_explains_only_a_recent_deregistration(between, t
 @pytest.mark.parametrize(
     ("before", "service_id", "crash", "stated"),
     [
-        ([put(CRASH)], "web", "", ""),
         ([put(FAILING)], "web", "", "while check c was critical"),
         ([put(FAILING), delete(FAILING), REMOVAL_S], "web", "", ""),
         ([put(maintenance("web"))], "other", "killed", "after a crash: killed"),
@@ -184,7 +182,6 @@ def test_check_of_a_sidecar_fails_as_planned_during_the_maintenance_of_its_insta
         ([put(WEB), REPLICATION_S + 1, put(FAILING), delete(WEB)], True),
         ([put(WEB), put(UNRUN), put(FAILING), LEFT, delete(WEB)], False),
         ([put(WEB), put(UNRUN), put(PASSING), put(FAILING), delete(WEB)], True),
-        ([put(WEB), put(CRASH), delete(WEB)], True),
         ([put(WEB), 60, put(replace(WEB, port=1)), put(FAILING), delete(WEB)], True),
         ([put(PASSING), put(FAILING), put(WEB), delete(WEB)], True),
     ],
@@ -198,7 +195,6 @@ def test_instance_has_answered_unless_it_was_critical_from_the_start(steps, has_
     [
         ([JOINED, put(replace(WEB, create_index=7)), put(node("a", id="new"))], []),
         ([put(UNRUN), put(replace(UNRUN, notes="new"))], []),
-        ([put(CRASH), delete(WEB), delete(CRASH)], ["deregistered"]),
         ([delete(WEB), put(WEB), put(FAILING), put(PASSING)], ["deregistered", "registered"]),
         ([put(PASSING), put(replace(PASSING, interval="1s"))], ["redefined"]),
         ([put(check("passing")), put(check("passing", timeout="1s"))], ["node redefined"]),
