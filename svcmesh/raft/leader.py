@@ -6,6 +6,7 @@ messages.
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from math import inf
 from typing import TypeVar
 
 from msgspec import Struct
@@ -13,6 +14,7 @@ from msgspec import Struct
 from svcmesh.raft.config import RaftConfig
 from svcmesh.raft.log import RaftLog
 from svcmesh.raft.messages import (
+    NO_ROUND,
     AppendReply,
     AppendRequest,
     Heartbeat,
@@ -32,6 +34,11 @@ ROUNDS_MAX = 256
 """Number of heartbeat rounds whose send time is retained.
 
 Replies to older rounds do not renew the lease.
+"""
+ANNOUNCE_INTERVAL_S = 0.003
+"""After a follower was sent a new commit index, the next announcement waits for this long.
+
+During constant writes, an append carries the index first, so that no announcement is needed.
 """
 
 
@@ -74,6 +81,7 @@ class LeaderState:
         self._round_sent_at: dict[int, float] = {}
         self._reads: deque[_Read] = deque()
         self._began_at = now
+        self._announce_at = inf
         self._transfer_ends_at = 0.0
         self._has_sent_timeout_now = self._has_no_lease = False
         self.sync_members(now=now)
@@ -83,7 +91,7 @@ class LeaderState:
     @property
     def next_deadline_at(self) -> float:
         """The monotonic time at which `handle_timer` should next be called."""
-        return self.heartbeat_at
+        return min(self.heartbeat_at, self._announce_at)
 
     @property
     def has_committed(self) -> bool:
@@ -148,11 +156,12 @@ class LeaderState:
         }
 
     def handle_timer(self, *, now: float) -> None:
-        """Send heartbeats if they are due, and abort a leadership transfer that has timed out."""
+        """Send due heartbeats and announcements, and abort a transfer that has timed out."""
         if self.transferring_to is not None and now >= self._transfer_ends_at:
             self.transferring_to = None
         if now >= self.heartbeat_at:
             self.send_heartbeats(now=now)
+        self.announce_commit(now=now)
 
     def send_heartbeats(self, *, now: float) -> int:
         """Send a heartbeat to every follower and return the round number."""
@@ -160,15 +169,29 @@ class LeaderState:
         self._round += 1
         self._round_sent_at[self._round] = now
         self._round_sent_at.pop(self._round - ROUNDS_MAX, None)
-        for server, progress in self._progress.items():
-            commit = min(progress.match, self._log.commit)
-            self._send(server, Heartbeat(self._term, commit, self._round))
+        for server in self._progress:
+            self._send_heartbeat(server, self._round, now=now)
         return self._round
 
-    def replicate(self) -> None:
+    def announce_commit(self, *, now: float) -> None:
+        """Send the commit index to the followers that lack it, now or from `handle_timer`.
+
+        Followers serve blocking queries, which would otherwise wait for the next heartbeat round.
+        That round still repairs a lost announcement.
+        """
+        self._announce_at = inf
+        for server, progress in self._progress.items():
+            if progress.commit_sent < min(progress.match, self._log.commit):
+                due_at = progress.commit_sent_at + ANNOUNCE_INTERVAL_S
+                if now >= due_at:
+                    self._send_heartbeat(server, NO_ROUND, now=now)
+                else:
+                    self._announce_at = min(self._announce_at, due_at)
+
+    def replicate(self, *, now: float) -> None:
         """Send each follower the entries that it is missing, subject to flow control."""
         for server in self._progress:
-            self._replicate_to(server)
+            self._replicate_to(server, now=now)
 
     def handle_append_reply(self, sender: ServerId, reply: AppendReply, *, now: float) -> None:
         """Update a follower's progress from its reply and continue replication."""
@@ -183,7 +206,7 @@ class LeaderState:
         else:
             next_index = LogIndex(self._last_common(reply) + 1)
             progress.record_rejected(reply.index, next_index)
-        self._replicate_to(sender)
+        self._replicate_to(sender, now=now)
 
     def handle_heartbeat_reply(
         self, sender: ServerId, reply: HeartbeatReply, *, now: float
@@ -193,7 +216,8 @@ class LeaderState:
         Replies from a quorum also extend the leader's lease.
         """
         progress = self._progress.get(sender)
-        if progress is None or reply.round > self._round:
+        # Servers before 1.8.0 also reply to announcements, which must not affect flow control.
+        if progress is None or not NO_ROUND < reply.round <= self._round:
             return []
         progress.last_contact_at = now
         sent_at = self._round_sent_at.get(reply.round)
@@ -202,16 +226,18 @@ class LeaderState:
         progress.acked_round = max(progress.acked_round, reply.round)
         progress.record_heartbeat_reply()
         if progress.match < self._log.last_index:
-            self._replicate_to(sender, should_probe=True)
+            self._replicate_to(sender, should_probe=True, now=now)
         return list(self._confirmed_reads())
 
-    def handle_snapshot_sent(self, to: ServerId, index: LogIndex, *, is_ok: bool) -> None:
+    def handle_snapshot_sent(
+        self, to: ServerId, index: LogIndex, *, is_ok: bool, now: float
+    ) -> None:
         """Record the outcome of a snapshot transfer, and resume replication if it succeeded."""
         progress = self._progress.get(to)
         if progress is not None:
             progress.record_snapshot_finished(index, is_ok=is_ok)
             if is_ok:
-                self._replicate_to(to)
+                self._replicate_to(to, now=now)
 
     def read(
         self, requester: ServerId, id_: ReadId, *, by_lease: bool, now: float
@@ -247,7 +273,7 @@ class LeaderState:
             return False
         self.transferring_to, self._has_sent_timeout_now = to, False
         self._transfer_ends_at = now + self._config.election_timeout_s
-        self._replicate_to(to)
+        self._replicate_to(to, now=now)
         self._maybe_send_timeout_now()
         return True
 
@@ -262,7 +288,13 @@ class LeaderState:
         values.sort()
         return values[-self._log.members.quorum]
 
-    def _replicate_to(self, server: ServerId, *, should_probe: bool = False) -> None:
+    def _send_heartbeat(self, server: ServerId, round_: int, *, now: float) -> None:
+        progress = self._progress[server]
+        commit = min(progress.match, self._log.commit)
+        progress.record_commit_sent(commit, now=now)
+        self._send(server, Heartbeat(self._term, commit, round_))
+
+    def _replicate_to(self, server: ServerId, *, should_probe: bool = False, now: float) -> None:
         """Send `server` as many append requests as flow control allows, or a snapshot.
 
         With `should_probe`, send an empty append even if all entries were sent, to detect loss.
@@ -287,6 +319,7 @@ class LeaderState:
             should_probe = False
             last_index = entries[-1].index if entries else prev_index
             progress.record_sent(last_index, has_entries=bool(entries))
+            progress.record_commit_sent(min(last_index, log.commit), now=now)
             request = AppendRequest(self._term, prev_index, prev_term, entries, log.commit)
             self._send(server, request)
 

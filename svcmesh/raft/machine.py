@@ -43,6 +43,7 @@ from svcmesh.raft.follower import Accepted, FollowerState, PendingReads, Rejecte
 from svcmesh.raft.leader import ConfirmedRead, LeaderState
 from svcmesh.raft.log import RaftLog
 from svcmesh.raft.messages import (
+    NO_ROUND,
     AppendReply,
     AppendRequest,
     Heartbeat,
@@ -354,7 +355,7 @@ class Raft:
     ) -> list[Effect]:
         """Record whether the snapshot up to `index` was delivered to and accepted by `to`."""
         if self._leader_state is not None:
-            self._leader_state.handle_snapshot_sent(to, index, is_ok=is_ok)
+            self._leader_state.handle_snapshot_sent(to, index, is_ok=is_ok, now=now)
         return self._drain_effects()
 
     def accepts_snapshot(
@@ -542,7 +543,8 @@ class Raft:
             # This server once persisted that index, so its disk was restored to an earlier state.
             hint = self.log.hint(heartbeat.commit, heartbeat.term)
             self._send(sender, AppendReply(self._term, False, heartbeat.commit, *hint))
-        self._send(sender, HeartbeatReply(self._term, heartbeat.round))
+        if heartbeat.round != NO_ROUND:
+            self._send(sender, HeartbeatReply(self._term, heartbeat.round))
         for request in self._pending_reads.due_for_resend(
             now=now, every_s=self._config.heartbeat_s
         ):
@@ -658,7 +660,7 @@ class Raft:
     def _append_own(self, entries: Sequence[LogEntry], *, now: float) -> None:
         self._append(entries, now=now)
         assert self._leader_state is not None
-        self._leader_state.replicate()
+        self._leader_state.replicate(now=now)
 
     def _append(self, entries: Sequence[LogEntry], *, now: float) -> None:
         before = self.log.members
@@ -674,6 +676,7 @@ class Raft:
         if leadership is None:
             return
         self._commit(leadership.committable(self.saved_index))
+        leadership.announce_commit(now=now)
         if reads := leadership.handle_commit():
             self._report_reads(reads)
         is_removed = self._id not in self.log.members.voters

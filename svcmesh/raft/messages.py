@@ -10,6 +10,8 @@ from svcmesh.raft.types import LogEntry, LogIndex, Number, ReadId, Term
 
 NO_INDEX = LogIndex(0)
 NO_TERM = Term(0)
+NO_ROUND = 0
+"""Marks a heartbeat that only announces a commit, and needs no reply. Rounds start at 1."""
 
 
 class VoteRequest(Struct, frozen=True, array_like=True, tag=0):

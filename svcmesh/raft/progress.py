@@ -35,6 +35,10 @@ class Progress:
         self.acked_sent_at = -inf
         """The send time of the latest heartbeat that the follower acknowledged."""
         self.acked_round = 0
+        self.commit_sent = LogIndex(0)
+        """The highest index that any message has allowed the follower to commit."""
+        self.commit_sent_at = -inf
+        """When `commit_sent` last advanced."""
         self._is_waiting = False
         self._inflight = 0
 
@@ -51,6 +55,11 @@ class Progress:
         elif has_entries:
             self._inflight += 1
             self.next = LogIndex(last_index + 1)
+
+    def record_commit_sent(self, commit: LogIndex, *, now: float) -> None:
+        """Record that a message was sent that lets the follower commit up to `commit`."""
+        if commit > self.commit_sent:
+            self.commit_sent, self.commit_sent_at = commit, now
 
     def record_accepted(self, index: LogIndex) -> bool:
         """Record that the follower has the log up to `index`. Return True if `match` advanced."""

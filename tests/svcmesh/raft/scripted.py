@@ -91,7 +91,7 @@ class ScriptedServer:
     def win_election(self) -> None:
         """Become the leader of the next term. The term's first entry is saved but not committed."""
         term = Term(self.raft.term + 1)
-        self.wait(2 * CONFIG.election_timeout_s)
+        self.wait(2 * self.raft.config.election_timeout_s)
         for is_pre in (True, False):
             self.receive(B, VoteReply(term, True, is_pre))
         self.finish_saves()
@@ -102,7 +102,7 @@ class ScriptedServer:
         self.receive(follower, AppendReply(self.raft.term, True, self.raft.log.last_index))
 
     def acknowledge_heartbeat(self, follower: ServerId) -> None:
-        latest = self.sent(Heartbeat, follower)[-1]
+        latest = max(self.sent(Heartbeat, follower), key=lambda one: (one.term, one.round))
         self.receive(follower, HeartbeatReply(latest.term, latest.round))
 
 
