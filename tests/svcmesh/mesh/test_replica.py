@@ -16,7 +16,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh.connection_reports import ConnectionReports
 from svcmesh.mesh.connection_stats import ConnectionStats
 from svcmesh.mesh.records import Intention
-from svcmesh.mesh.replica import MeshReplica
+from svcmesh.mesh.replica import INTERVAL_S, MeshReplica
 from svcmesh.mesh.state import MeshUnknownError
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
@@ -76,11 +76,29 @@ def test_replica_receives_changes_through_a_long_poll() -> None:
         await asyncio.sleep(20)
         assert world.asked == [("mesh.copy", ANONYMOUS)] * 2
         await world.store.change([Intention("i", "web", "db", "deny")])
-        await asyncio.sleep(0.1)
+        await asyncio.sleep(0.001)
         assert not copy.table.decide("web", "db", default=True).is_allowed
         await world.store.change(gone=[("intention", "i")])
         await asyncio.sleep(0.3)
         assert copy.table.decide("web", "db", default=True).is_allowed
+        following.cancel()
+
+    scene(work)
+
+
+def test_burst_of_changes_arrives_in_few_updates(monkeypatch) -> None:
+    monkeypatch.setattr("svcmesh.acl.server_sync.JITTER_S", 0.0)
+
+    async def work(world: World) -> None:
+        copy = MeshReplica(world.servers, world.disk)
+        following = asyncio.create_task(copy.run())
+        await copy.use()
+        for number in range(100):
+            await world.store.change([Intention(f"i{number}", f"web{number}", "db", "deny")])
+            await asyncio.sleep(0.002)
+        await asyncio.sleep(INTERVAL_S)
+        assert len(copy.table.intentions()) == 100
+        assert len(world.asked) <= 7
         following.cancel()
 
     scene(work)
