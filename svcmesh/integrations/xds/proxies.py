@@ -125,7 +125,6 @@ class Proxies:
                     await changed.wait()
                 finally:
                     self._view.cancel_watch(watch)
-                await asyncio.sleep(BURST_S)
             then()
 
         return self._tasks.spawn(wait())
@@ -445,7 +444,7 @@ class MeshStream:
 
     async def run(self) -> None:
         """Send the resources now and after each change, until the stream closes."""
-        last_error = ""
+        clock, last_error = asyncio.get_running_loop().time, ""
         while self._is_open:
             self._changed.clear()
             # Start watching before the build, which may miss concurrent changes.
@@ -464,8 +463,9 @@ class MeshStream:
                         logger.warning(
                             "xDS client %.100s receives no updates: %s", self._node, last_error
                         )
+                rested_at = clock() + BURST_S
                 await is_set_within(self._changed, wait_s)
-            await asyncio.sleep(BURST_S)
+            await asyncio.sleep(rested_at - clock())
 
     def _send_changed(self, resources: Resources) -> None:
         for type_url in TYPES:

@@ -41,6 +41,7 @@ from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.execution import QuerySource
 from svcmesh.queries.failover import Requester
 from svcmesh.queries.result_cache import QueryUnavailableError
+from svcmesh.services.definitions.services import parse_service_definition
 from tests.builders import new_instances, new_service_endpoints
 from tests.patience import until
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
@@ -230,6 +231,36 @@ def test_change_after_an_idle_period_is_published_without_a_pause(
         return clock() - changed_at
 
     assert asyncio.run(scene()) < PAUSE_SHARE * publishing_s
+
+
+def test_whole_registration_is_published_at_once_and_later_ones_together(monkeypatch) -> None:
+    monkeypatch.setattr("svcmesh.integrations.xds.endpoints.thread_time", lambda: 0.0)
+
+    async def scene() -> None:
+        agent, updates = FakeAgent(), list[bytes]()
+
+        async def register(port: int, status: str) -> None:
+            check = {"TTL": "1h", "Status": status}
+            body = {"Name": "db", "ID": f"db{port}", "Port": port, "Check": check}
+            await agent.local.register_service(
+                parse_service_definition(body, where="", strict=True)
+            )
+            await asyncio.sleep(0.001)
+
+        subject = following(agent.view)
+        subject.follow("db", lambda followed: updates.append(followed.packed))
+        await asyncio.sleep(1)
+        await register(9, "critical")
+        await asyncio.sleep(1)
+        for port in (1, 2, 3):
+            await register(port, "passing")
+            assert len(updates) == 2
+        await asyncio.sleep(0.02)
+        found = [endpoint("127.0.0.9", port, 1) for port in (1, 2, 3)]
+        assert updates == [assignment("db", locality("dc1"), found[:n]) for n in (0, 1, 3)]
+        await subject.close()
+
+    run(scene())
 
 
 def test_prepared_query_is_executed_only_after_a_change() -> None:

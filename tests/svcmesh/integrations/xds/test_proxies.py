@@ -119,8 +119,25 @@ def test_change_is_pushed_to_the_sidecar(change: Change, type_url: str, name: st
             await asyncio.sleep(1)
             before = envoy.has[type_url].get(name)
             await change(agent)
-            await asyncio.sleep(1)
+            await asyncio.sleep(0.001)
             assert envoy.has[type_url][name] != before
+
+    run(scene())
+
+
+def test_burst_of_changes_reaches_the_sidecar_in_few_updates() -> None:
+    async def scene() -> None:
+        agent, seen = FakeAgent(), set()
+        await register(agent)
+        with connected(agent) as envoy:
+            await asyncio.sleep(1)
+            for number in range(30):
+                await write(Intention(f"i{number}", f"api{number}", "web", "deny"))(agent)
+                await asyncio.sleep(0.001)
+                seen.add(envoy.has[SECRET]["callers"])
+            await asyncio.sleep(0.02)
+            assert len(seen) == 2
+            assert envoy.has[SECRET]["callers"] not in seen
 
     run(scene())
 
