@@ -8,6 +8,7 @@ import re
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from statistics import mode
 from typing import Final
 
 import click
@@ -24,13 +25,14 @@ INTRODUCTION: Final = """\
 
 `svcmesh COMMAND -help` prints the same text. Flags can be written as `-flag=value` or
 `-flag value`, before or after the arguments. Everything after `--`, or after the name of a child
-command, is an argument. As in Consul, so is a word in the place of a value or search text:
-`kv put KEY -flags=3` stores the text `-flags=3`, with a warning."""
+command, is an argument. Where a command expects a value or search text, it takes even a word that
+looks like a flag, as Consul does: `kv put KEY -flags=3` stores `-flags=3`, with a warning."""
 CLIENT_FLAGS: Final = """\
 ## Client flags
 
 These flags control the connection to an agent. A command that contacts an agent accepts all of
 them, unless its section says otherwise."""
+OUTPUT_FLAGS: Final = ("format", "meta")
 
 
 def subcommands(group: LazyGroup) -> Iterator[tuple[str, click.Command]]:
@@ -68,6 +70,10 @@ def _table(rows: Iterable[str]) -> str:
     return "\n".join(["| Flag | Description |", "| --- | --- |", *rows])
 
 
+def _flags(command: GoCommand) -> list[Flag]:
+    return [flag for flags in command.sections().values() for flag in flags]
+
+
 def _client_rows(commands: Iterable[GoCommand]) -> dict[str, str]:
     """Map the table row of each connection flag that several commands share to the flag's name."""
     flags = [flag for command in commands for flag in command.sections().get(HTTP_OPTIONS, ())]
@@ -75,8 +81,19 @@ def _client_rows(commands: Iterable[GoCommand]) -> dict[str, str]:
     return {_row(flag): flag.names[0] for flag in flags if counts[_row(flag)] > 1}
 
 
-def _describe(path: str, command: GoCommand, client_rows: dict[str, str]) -> Iterator[str]:
-    """Yield the paragraphs for one command, with a link in place of its client flags."""
+def _output_rows(commands: Iterable[GoCommand]) -> list[str]:
+    """Return the table row that most commands have for each of `OUTPUT_FLAGS`."""
+    flags = [flag for command in commands for flag in _flags(command)]
+    return [mode(_row(flag) for flag in flags if name in flag.names) for name in OUTPUT_FLAGS]
+
+
+def _describe(
+    path: str, command: GoCommand, client_rows: dict[str, str], links: dict[str, str]
+) -> Iterator[str]:
+    """Yield the paragraphs for one command, with links in place of the flags that it shares.
+
+    `links` maps each table row that another section has to the anchor of that section.
+    """
     yield f"Usage: `{command.usage(path)}`"
     yield _markdown(inspect.cleandoc(command.help or ""))
     if example := example_of(path):
@@ -85,15 +102,30 @@ def _describe(path: str, command: GoCommand, client_rows: dict[str, str]) -> Ite
     connection = sections.pop(HTTP_OPTIONS, [])
     if own := [flag for flag in connection if _row(flag) not in client_rows]:
         sections.setdefault(COMMAND_OPTIONS, []).extend(own)
+    shared: list[str] = []
     for title, flags in sections.items():
-        if len(sections) > 1:
-            yield f"**{title}**"
-        yield _table(map(_row, flags))
+        shared += [
+            f"[`-{one.names[0]}`](#{links[_row(one)]})" for one in flags if _row(one) in links
+        ]
+        if rows := [row for row in map(_row, flags) if row not in links]:
+            if len(sections) > 1:
+                yield f"**{title}**"
+            yield _table(rows)
     if len(own) < len(connection):
-        accepted = {flag.names[0] for flags in command.sections().values() for flag in flags}
+        accepted = {flag.names[0] for flag in _flags(command)}
         missing = [f"`-{name}`" for name in client_rows.values() if name not in accepted]
         exceptions = f", except {', '.join(missing)}" if missing else ""
-        yield f"Accepts the [client flags](#client-flags){exceptions}."
+        shared.append(f"the [client flags](#client-flags){exceptions}")
+    if shared:
+        *others, last = shared
+        yield f"Accepts {', '.join(others)} and {last}." if others else f"Accepts {last}."
+
+
+def _links_to_create(path: str, commands: dict[str, GoCommand]) -> dict[str, str]:
+    """For an `update` command, map the rows of its `create` command to that section's anchor."""
+    create = f"{path.removesuffix(' update')} create"
+    flags = _flags(commands[create]) if create in commands else []
+    return dict.fromkeys(map(_row, flags), create.replace(" ", "-"))
 
 
 def _index(title: str, names: Iterable[str]) -> str:
@@ -104,18 +136,23 @@ def _index(title: str, names: Iterable[str]) -> str:
 def reference() -> str:
     """Return the CLI reference, `docs/reference/cli.md`, as Markdown."""
     client_rows = _client_rows(command for _, command in walk(ROOT, "svcmesh"))
+    output_rows = _output_rows(command for _, command in walk(ROOT, "svcmesh"))
     parts = [
         INTRODUCTION,
         *(_index(title, names) for title, names in ROOT.sections.items()),
         CLIENT_FLAGS,
         _table(client_rows),
+        "## Output flags",
+        _table(output_rows),
     ]
     for name, top_level in subcommands(ROOT):
         parts.append(f"## {name}")
-        for path, command in walk(top_level, name):
+        commands = dict(walk(top_level, name))
+        for path, command in commands.items():
             if path != name:
                 parts.append(f"### {path}")
-            parts += _describe(f"svcmesh {path}", command, client_rows)
+            links = _links_to_create(path, commands) | dict.fromkeys(output_rows, "output-flags")
+            parts += _describe(f"svcmesh {path}", command, client_rows, links)
     return "\n\n".join(parts) + "\n"
 
 

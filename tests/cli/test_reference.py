@@ -13,7 +13,14 @@ def test_nested_command_has_a_section_with_its_flags() -> None:
     section = reference().partition("\n### acl token create\n")[2].partition("\n#")[0]
     assert "Usage: `svcmesh acl token create [options]" in section
     assert "| `-policy-name=" in section
-    assert "Accepts the [client flags](#client-flags)." in section
+    assert "[`-meta`](#output-flags) and the [client flags](#client-flags)." in section
+
+
+def test_update_command_describes_only_the_flags_that_differ_from_create() -> None:
+    section = reference().partition("\n### acl policy update\n")[2].partition("\n#")[0]
+    assert "| `-name=" in section
+    assert "| `-rules=" not in section
+    assert "[`-rules`](#acl-policy-create)" in section
 
 
 def test_command_names_the_client_flags_that_it_lacks() -> None:
