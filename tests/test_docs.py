@@ -85,10 +85,19 @@ def test_files_of_the_tour_of_the_core_exist() -> None:
     assert [name for name in paths if not (ROOT / name).is_file()] == []
 
 
-def test_index_lists_every_page() -> None:
+def test_every_page_is_in_the_index_or_the_list_of_releases() -> None:
     index = (ROOT / "docs/README.md").read_text()
-    unlisted = [page.name for page in ROOT.glob("docs/**/*.md") if f"/{page.name})" not in index]
-    assert unlisted == []
+    releases = (ROOT / "docs/operate/upgrading.md").read_text()
+    for page in ROOT.glob("docs/*/*.md"):
+        assert f"/{page.name})" in (releases if page.parent.name == "changelogs" else index)
+
+
+def test_pages_named_by_messages_alerts_and_units_exist() -> None:
+    patterns = "cli/**/*.py", "svcmesh/**/*.py", "examples/**/*.yml", "packaging/debian/*.service"
+    text = "".join(file.read_text() for pattern in patterns for file in ROOT.glob(pattern))
+    named = set(re.findall(r"\bdocs/[a-z/-]+\.md", text))
+    assert "docs/operate/recovery.md" in named
+    assert [name for name in named if not (ROOT / name).exists()] == []
 
 
 def test_page_names_are_unique_because_the_web_ui_omits_folders() -> None:

@@ -95,7 +95,7 @@ def test_init_installs_a_unit_that_survives_a_new_file_and_then_the_package(
     """)
     assert_runs_from("/var/lib/svcmesh/.cache/svcmesh/")
 
-    manual = (ROOT / "docs/operate/backup-recovery.md").read_text()
+    manual = (ROOT / "docs/reference/packaging.md").read_text()
     (add_backup_unit,) = re.findall(r"\$ (svcmesh version .*)\n *\$ (.*-snapshot.service)", manual)
     machine.shell("\n".join(("PATH=/usr/local/bin:$PATH", *add_backup_unit)))
 
