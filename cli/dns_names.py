@@ -32,6 +32,11 @@ def parse_dns_name(name: str, type_: int, settings: Json) -> Name | None:
     return None if zone is None else parse_name(labels[: -len(zone.labels)], type_)
 
 
+def parse_short_name(name: str) -> Name | None:
+    """Parse a name that has no domain, such as `db.service.dc2` or `main.query`."""
+    return parse_name(_labels(name), A)
+
+
 def domain_settings(client: Client) -> Json:
     """Return the agent's `DebugConfig`, or the default domains if the token lacks agent:read."""
     try:
@@ -47,16 +52,16 @@ def full_name(client: Client, name: str, domain: str, settings: Json) -> str:
     labels = _labels(name)
     if name.endswith(".") or not labels or _zones(settings).find(labels) is not None:
         return name
-    parsed = parse_name(labels, A)
+    parsed = parse_short_name(name)
     if not isinstance(parsed, ServiceName | QueryName | NodeName):
         return f"{name}.service.{domain}" if _is_service_name(client, name) else name
     # `www.service.com` has the form of a name with a datacenter.
-    is_short = not parsed.datacenter or parsed.datacenter in _datacenters(client)
+    is_short = not parsed.datacenter or parsed.datacenter in known_datacenters(client)
     return f"{name}.{domain}" if is_short or _was_looked_up(client, name) else name
 
 
 def is_remote(client: Client, name: ServiceName | QueryName | NodeName) -> bool:
-    return bool(name.datacenter) and [name.datacenter] != _datacenters(client)[:1]
+    return bool(name.datacenter) and [name.datacenter] != known_datacenters(client)[:1]
 
 
 def parse_local_name(client: Client, name: str) -> ServiceName | NodeName | None:
@@ -95,7 +100,7 @@ def _zones(settings: Json) -> Zones:
     return Zones(DnsConfig(domain=settings["DNSDomain"], alt_domain=settings["DNSAltDomain"]))
 
 
-def _datacenters(client: Client) -> list[str]:
+def known_datacenters(client: Client) -> list[str]:
     """Return the datacenters that the agent can list now, its own first."""
     try:
         names = client.read("/v1/catalog/datacenters", timeout_s=TIMEOUT_S).value

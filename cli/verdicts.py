@@ -9,7 +9,7 @@ from typing import Final
 from dnsserver.names import CONNECT, QueryName, ServiceName
 from svcmesh.lib.golang.urls import path_segment
 
-from .client import Client, HttpStatusError, Json
+from .client import Client, Json, NotFoundError
 from .dns_names import is_remote
 
 FILTERED_HEADER: Final = "X-Consul-Results-Filtered-By-ACLs"
@@ -24,7 +24,9 @@ class Verdicts:
     step: str
     """The step of that policy that is in effect."""
     fails_over: bool
-    """Whether a prepared query may return instances of other datacenters, which are not listed."""
+    """Whether a prepared query has a failover, and no local instance to return."""
+    remote: Json
+    """The outcome of a prepared query in other datacenters, if the agent reports one."""
     is_filtered: bool
     """Whether ACLs hide instances from the caller."""
 
@@ -34,33 +36,36 @@ def fetch_verdicts(
 ) -> Verdicts | None:
     """Return the verdicts for responses of type A or AAAA, or by default for those of any type.
 
-    Return None if the agent has none: for another datacenter, the service mesh or an unknown query.
+    Return None if the agent has none: for a service in another datacenter, the service mesh, or a
+    query that is unknown or that the token cannot read.
+
+    Raises:
+        ApiError: The agent refused the request, or its catalog is incomplete.
     """
     query = [("type", address_type)] if address_type else []
+    is_elsewhere = is_remote(client, name)
     if isinstance(name, QueryName):
         path = f"query/{path_segment(name.query)}"
-    elif name.service.startswith(CONNECT):
+        query += [("stored-in", name.datacenter or "")] if is_elsewhere else []
+    elif is_elsewhere or name.service.startswith(CONNECT):
         return None
     else:
         path = f"dns/{path_segment(name.service)}"
         query += [("tag", name.tag)] if name.tag else []
         query += [("direct", "")] if name.datacenter else []
-    if is_remote(client, name):
-        return None
     try:
         found, response = client.exchange("GET", f"/v1/agent/why/{path}", query)
-    except HttpStatusError:
-        # Consul, agents in coexistence mode and agents with an incomplete catalog have no verdicts.
-        # Agents of earlier releases read the path as a node name.
-        return None
-    if name.datacenter and found.get("Policy"):
-        return None  # Release 1.6.0 ignores `?direct`.
-    has_answer = any(one["Answered"] for one in found["Instances"])
+    except NotFoundError:
+        return None  # Consul and agents in coexistence mode have no verdicts either.
+    if is_elsewhere and "Remote" not in found:
+        return None  # Release 1.7.0 ignores `?stored-in`.
+    has_answer = any(one["Answered"] and not one["Datacenter"] for one in found["Instances"])
     return Verdicts(
         service=found["Service"] if isinstance(name, QueryName) else name.service,
         instances=found["Instances"],
         policy=found.get("Policy", ""),
         step=found.get("Step", ""),
         fails_over=found.get("HasFailover", False) and not has_answer,
+        remote=found.get("Remote"),
         is_filtered=bool(response.header(FILTERED_HEADER)),
     )

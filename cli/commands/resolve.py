@@ -3,28 +3,39 @@
 import socket
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Final, assert_never
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from dnsserver import NodeAnswer, ServiceAnswer
 from dnsserver.labels import encode_name, split_labels
 from dnsserver.names import CONNECT, Name, NodeName, QueryName, ServiceName, as_service
-from dnsserver.records import AAAA, CNAME, NOERROR, RCODE_NAMES, A
+from dnsserver.records import AAAA, CNAME, NOERROR, NXDOMAIN, RCODE_NAMES, SERVFAIL, A
 from svcmesh.catalog.view.health import is_served
 from svcmesh.lib.domains import display_domain
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
-from svcmesh.routing.reasons import address_reason, check_reason, has_ip_address
+from svcmesh.routing.reasons import DNS_CREDENTIAL, address_reason, check_reason, has_ip_address
 
-from ..client import CLIENT, Client, ForbiddenError, Json, NotFoundError, failing, get_agent_self
+from ..client import (
+    CLIENT,
+    Client,
+    ForbiddenError,
+    HttpStatusError,
+    Json,
+    NotFoundError,
+    failing,
+    get_agent_self,
+)
 from ..dns_names import full_name, is_remote, parse_dns_name
 from ..errors import ApiError, CommandError
 from ..flags import command
 from ..other_datacenters import remote_instance_notes
 from ..output import echo_lines
+from ..query_notes import query_notes
 from ..tables import FORMAT, show, table
+from ..unknown_names import describe_unexplained_query, refusal, reject_datacenter_flag
 from ..verdicts import Verdicts, fetch_verdicts
 from .routing import describe_policy
 
@@ -38,7 +49,8 @@ ACL_ADVICE: Final = (
     "DNS queries use the agent's ACL token for DNS, not yours. It needs read access to services "
     "and nodes: `svcmesh acl set-agent-token dns SECRET`."
 )
-CACHED_ANSWER: Final = "While a datacenter is unreachable, DNS returns its last known instances."
+REMOTE_TIMEOUT_S: Final = 5.0
+"""How long to wait for another datacenter's catalog, whose servers may have gone silent."""
 UNEXPLAINED_POLICY: Final = (
     "The name has a routing policy, which this agent cannot explain. The list of instances "
     "ignores the policy."
@@ -58,6 +70,17 @@ class Instance:
     """Whether ACLs are one of the reasons."""
 
 
+@dataclass(slots=True)
+class Explained:
+    """What the HTTP API tells about a DNS response."""
+
+    instances: list[Instance] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    routing: Json = None
+    has_query: bool = False
+    """Whether the name is that of a known prepared query."""
+
+
 @command(arguments="NAME [TYPE]")
 def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORMAT) -> None:
     """Query the agent's DNS server and explain the answer.
@@ -66,12 +89,13 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     main.query. A name that ends in a dot is never completed. TYPE defaults to A, or PTR for an
     address. For a service or prepared query, the output lists every instance and the reasons why
     any are excluded. If the name has a routing policy, it also shows the step in effect and each
-    target's share.
+    target's share. If another datacenter answers, a note names it and says if its result is stale.
 
     The query uses TCP, which has the largest response size limit. It counts in `svcmesh lookups`,
     but the command's HTTP requests do not. The response is for the agent's ACL token for DNS, and
     the policy's steps are for your token. A note says if DNS may use a different step.
     """
+    reject_datacenter_flag(args)
     if not 1 <= len(args) <= 2:
         raise CommandError("Expected a name, optionally followed by a record type")
     print_resolution(client, args, as_json=as_json)
@@ -92,50 +116,19 @@ def print_resolution(client: Client, args: Sequence[str], *, as_json: bool) -> b
     host, port = _dns_address(settings["DNSAddrs"], client.host)
     reply = _query_dns(host, port, name, type_)
     parsed_name = parse_dns_name(name, reply.q.qtype, settings)
-    instances: list[Instance] = []
-    is_listed = True
-    routing: Json = None
-    notes: list[str] = []
-    verdicts, remote_query_note = None, ""
-    if (subject := as_service(parsed_name)) is not None:
-        address_type = reply.q.qtype if reply.q.qtype in (A, AAAA) else None
-        with failing("Error retrieving service instances"):
-            policy = _routing(client, subject)
-            verdicts = fetch_verdicts(client, subject, type_ if address_type else "")
-            if verdicts is not None:
-                instances = [_explained_instance(one) for one in verdicts.instances]
-                routing = policy if verdicts.policy else None
-                if routing and settings.get("ACLsEnabled"):
-                    notes += _token_notes(routing, verdicts)
-            elif isinstance(parsed_name, ServiceName):
-                try:
-                    instances = _listed_instances(client, parsed_name, address_type, settings)
-                except ApiError as error:
-                    if not parsed_name.datacenter:
-                        raise
-                    is_listed = False
-                    notes.append(f"Cannot list the instances in {parsed_name.datacenter}: {error}")
-                    notes += [CACHED_ANSWER] if reply.rr else []
-                if policy:
-                    notes.append(UNEXPLAINED_POLICY)
-            elif isinstance(subject, QueryName) and is_remote(client, subject):
-                remote_query_note = _describe_remote_query(client, subject)
-        instances.sort(key=lambda one: (not one.is_answered, one.node, one.service_id))
     status = RCODE_NAMES.get(reply.header.rcode, str(reply.header.rcode))
+    with failing("Error retrieving service instances"):
+        explained = _explain(client, parsed_name, reply, settings)
+    instances, notes, routing = explained.instances, explained.notes, explained.routing
+    instances.sort(key=lambda one: (not one.is_answered, one.node, one.service_id))
     is_unsure = status == "SERVFAIL" and not any(one.is_answered for one in instances)
-    if subject is not None and is_unsure:
+    if as_service(parsed_name) is not None and is_unsure:
         notes.append(
             "The agent cannot tell whether the service has healthy instances: run `svcmesh doctor`."
         )
     if routing is not None:
         notes += _routing_notes(routing, reply.q.qtype)
-    elif isinstance(subject, QueryName) and verdicts is not None:
-        notes += _query_notes(verdicts)
-        notes += _notes(parsed_name, instances, status, settings)
-    elif remote_query_note:
-        notes.append(remote_query_note)
-    elif is_listed:
-        notes += _existence_notes(client, parsed_name, instances, status, settings)
+    else:
         notes += _notes(parsed_name, instances, status, settings)
     found = {
         "Name": name,
@@ -157,8 +150,75 @@ def print_resolution(client: Client, args: Sequence[str], *, as_json: bool) -> b
         "Notes": [*notes, *_cname_notes(reply, settings)],
     }  # fmt: skip
     show(found, lambda found: echo_lines(*_report_lines(found)), as_json=as_json)
-    fails_over = verdicts is not None and verdicts.fails_over
-    return bool(reply.rr or instances or routing or fails_over or remote_query_note)
+    return bool(reply.rr or instances or routing or explained.has_query)
+
+
+def _explain(client: Client, name: Name | None, reply: "DNSRecord", settings: Json) -> Explained:
+    subject = name if isinstance(name, NodeName) else as_service(name)
+    if subject is None:
+        return Explained()
+    datacenter = subject.datacenter if is_remote(client, subject) else None
+    try:
+        if isinstance(subject, QueryName):
+            return _explain_query(client, subject, reply)
+        if isinstance(subject, ServiceName):
+            found = _explain_service(client, subject, reply, settings)
+        else:
+            found = Explained(notes=[*_node_notes(client, subject, reply, settings)])
+    except ApiError as error:
+        if not (datacenter or isinstance(error, HttpStatusError)):
+            raise
+        return Explained(notes=[*_failure_notes(error, datacenter, has_answer=bool(reply.rr))])
+    if datacenter and reply.rr:
+        found.notes.append(f"The answer comes from {datacenter}.")
+    return found
+
+
+def _failure_notes(error: ApiError, datacenter: str | None, *, has_answer: bool) -> Iterator[str]:
+    where = f" in {datacenter}" if datacenter else ""
+    if isinstance(error, ForbiddenError):
+        yield f"Your ACL token was refused{where}: {error}"
+        return
+    yield f"Cannot list the instances{where}: {error}"
+    if datacenter and has_answer:
+        yield f"While {datacenter} is unreachable, the answer is stale: it is the last known one."
+
+
+def _address_type(reply: "DNSRecord") -> str:
+    return _type_name(reply.q.qtype) if reply.q.qtype in (A, AAAA) else ""
+
+
+def _explain_query(client: Client, name: QueryName, reply: "DNSRecord") -> Explained:
+    verdicts = fetch_verdicts(client, name, _address_type(reply))
+    if verdicts is None:
+        has_query, note = describe_unexplained_query(client, name)
+        return Explained(notes=[note], has_query=has_query)
+    instances = [_explained_instance(one) for one in verdicts.instances]
+    notes = [*query_notes(name, verdicts)]
+    if any(one["HiddenByACLs"].startswith(DNS_CREDENTIAL) for one in verdicts.instances):
+        notes.append(ACL_ADVICE)
+    # An error leaves it open whether another datacenter has the query.
+    return Explained(
+        instances, notes, has_query=bool(verdicts.service) or not verdicts.remote["Error"]
+    )
+
+
+def _explain_service(
+    client: Client, name: ServiceName, reply: "DNSRecord", settings: Json
+) -> Explained:
+    policy = _routing(client, name)
+    verdicts = fetch_verdicts(client, name, _address_type(reply))
+    if verdicts is None:
+        address_type = reply.q.qtype if _address_type(reply) else None
+        instances = _listed_instances(client, name, address_type, settings)
+        notes = [UNEXPLAINED_POLICY] if policy else []
+    else:
+        instances, notes = [_explained_instance(one) for one in verdicts.instances], []
+        if policy and verdicts.policy:
+            notes += _token_notes(policy, verdicts) if settings.get("ACLsEnabled") else ()
+            return Explained(instances, notes, routing=policy)
+    notes += _existence_notes(client, name, instances, reply.header.rcode, settings)
+    return Explained(instances, notes)
 
 
 def _question(client: Client, args: Sequence[str], domain: str, settings: Json) -> tuple[str, str]:
@@ -239,9 +299,9 @@ def _explained_instance(one: Json) -> Instance:
     )
 
 
-def _routing(client: Client, name: ServiceName | QueryName) -> Json:
+def _routing(client: Client, name: ServiceName) -> Json:
     """Return the name's routing policy with its status, or None if it has no readable one."""
-    if isinstance(name, QueryName) or name.datacenter or name.service.startswith(CONNECT):
+    if name.datacenter or name.service.startswith(CONNECT):
         return None
     policy = path_segment(".".join(filter(None, (name.tag, name.service))))
     try:
@@ -261,7 +321,8 @@ def _listed_instances(
     query = [("dc", name.datacenter)] if name.datacenter else []
     kind = "connect" if name.service.startswith(CONNECT) else "service"
     service = path_segment(name.service.removeprefix(CONNECT))
-    entries = client.get(f"/v1/health/{kind}/{service}", [*query, ("uncounted", "")])
+    path = f"/v1/health/{kind}/{service}"
+    entries = client.read(path, [*query, ("uncounted", "")], timeout_s=REMOTE_TIMEOUT_S).value
     is_local = name.datacenter in (None, "", settings.get("Datacenter"))
     hidden = _hidden_by_acls(client, entries) if is_local and settings.get("ACLsEnabled") else {}
     listed = [
@@ -332,47 +393,43 @@ def _addresses(node: Json, service: Json) -> ServiceAnswer:
 
 
 def _existence_notes(
-    client: Client,
-    parsed_name: Name | None,
-    instances: Sequence[Instance],
-    status: str,
-    settings: Json,
+    client: Client, name: ServiceName, instances: Sequence[Instance], rcode: int, settings: Json
 ) -> Iterator[str]:
-    """Yield a note if the name does not exist, or if ACLs hide it from DNS or from the caller."""
-    has_acls, is_missing = bool(settings.get("ACLsEnabled")), status == "NXDOMAIN"
-    unless_hidden = ", or your ACL token cannot read it" if has_acls else ""
-    match as_service(parsed_name):
-        case ServiceName(service, datacenter=datacenter) if not instances and status != "SERVFAIL":
-            mesh = " in the service mesh" if service.startswith(CONNECT) else ""
-            name = service.removeprefix(CONNECT)
-            if has_acls and status == "NOERROR":
-                yield f"Your ACL token cannot read the instances of service {name}."
-            else:
-                yield f"No instance of service {name} is registered{mesh}{unless_hidden}."
-                if not (mesh or datacenter):
-                    yield from remote_instance_notes(client, name)
-        case ServiceName() if has_acls:
-            if any(one.is_hidden or (is_missing and one.is_answered) for one in instances):
-                yield ACL_ADVICE
-        case None if isinstance(parsed_name, NodeName) and is_missing:
-            if has_acls and _node_exists(client, parsed_name):
-                yield f"Node {parsed_name.node} exists, but ACLs hide it from DNS. {ACL_ADVICE}"
-            else:
-                yield f"No node is named {parsed_name.node}{unless_hidden}."
-        case QueryName(query) if is_missing:
-            yield f"No prepared query is named {query}, or it matches no instance."
-            if has_acls:
-                yield f"If the query has no token of its own: {ACL_ADVICE}"
-        case ServiceName() | QueryName() | None:
-            pass
-        case other:
-            assert_never(other)
+    """Yield a note if a service does not exist, or if ACLs hide it from DNS or from the caller."""
+    has_acls, service = bool(settings.get("ACLsEnabled")), name.service.removeprefix(CONNECT)
+    if instances or rcode == SERVFAIL:
+        is_missing = rcode == NXDOMAIN
+        if has_acls and any(one.is_hidden or (is_missing and one.is_answered) for one in instances):
+            yield ACL_ADVICE
+    elif has_acls and (denied := refusal(client, "service", service)):
+        yield denied
+    elif has_acls and rcode == NOERROR:
+        yield f"Your ACL token cannot read the instances of service {service}."
+    else:
+        mesh = " in the service mesh" if name.service.startswith(CONNECT) else ""
+        readable = " on a node that your ACL token can read" if has_acls else ""
+        yield f"No instance of service {service} is registered{mesh}{readable}."
+        if not (mesh or name.datacenter):
+            yield from remote_instance_notes(client, service)
 
 
-def _node_exists(client: Client, name: NodeName) -> bool:
-    query = [("dc", name.datacenter)] if name.datacenter else []
-    with failing("Error retrieving the node"):
-        return client.get(f"/v1/catalog/node/{path_segment(name.node)}", query) is not None
+def _node_notes(
+    client: Client, name: NodeName, reply: "DNSRecord", settings: Json
+) -> Iterator[str]:
+    """Yield why DNS does not find a node. Raise `ApiError` if its datacenter cannot be asked."""
+    has_acls, is_missing = settings.get("ACLsEnabled"), reply.header.rcode == NXDOMAIN
+    node = None
+    if name.datacenter or (has_acls and is_missing):
+        query = [("dc", name.datacenter)] if name.datacenter else []
+        path = f"/v1/catalog/node/{path_segment(name.node)}"
+        node = client.read(path, query, timeout_s=REMOTE_TIMEOUT_S).value
+    if not is_missing:
+        return
+    if node is None:
+        denied = refusal(client, "node", name.node) if has_acls else ""
+        yield denied or f"No node is named {name.node}."
+    elif has_acls:
+        yield f"Node {name.node} exists, but ACLs hide it from DNS. {ACL_ADVICE}"
 
 
 def _notes(
@@ -393,29 +450,6 @@ def _notes(
         yield f"Each response is limited to {limit} addresses (a_record_limit)."
     if (limit := min(8, settings["DNSUDPAnswerLimit"])) < answered:
         yield f"UDP responses without EDNS0 are limited to {limit} records (udp_answer_limit)."
-
-
-def _describe_remote_query(client: Client, name: QueryName) -> str:
-    """Return a note on a prepared query in another datacenter, or "" if it cannot be read."""
-    path, shape = f"/v1/query/{path_segment(name.query)}/explain", {"Query": {"Service": dict}}
-    try:
-        query = client.get(path, [("dc", name.datacenter or "")], shape)["Query"]
-    except ApiError:
-        return ""
-    return (
-        f"The prepared query selects instances of service {query['Service']['Service']}. To see "
-        f"why any are left out, run `svcmesh why {name.query}.query` on an agent in "
-        f"{name.datacenter}."
-    )
-
-
-def _query_notes(verdicts: Verdicts) -> Iterator[str]:
-    if verdicts.is_filtered:
-        yield f"Your ACL token cannot read all instances of service {verdicts.service}."
-    elif not verdicts.instances:
-        yield f"No instance of service {verdicts.service} is registered in this datacenter."
-    if verdicts.fails_over:
-        yield "If no local instance matches, the query fails over to other datacenters."
 
 
 def _token_notes(policy: Json, verdicts: Verdicts) -> Iterator[str]:

@@ -14,7 +14,15 @@ from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.phrases import join_truncated
 
 from ..client import CLIENT, Client, ForbiddenError, HttpStatusError, Json, NotFoundError, failing
-from ..dns_names import domain_settings, full_name, has_policy, parse_dns_name, require_local
+from ..dns_names import (
+    domain_settings,
+    full_name,
+    has_policy,
+    is_remote,
+    parse_dns_name,
+    parse_short_name,
+    require_local,
+)
 from ..errors import CommandError
 from ..flags import command, flag, reject_empty
 from ..other_datacenters import remote_instance_notes
@@ -22,6 +30,7 @@ from ..output import echo, echo_lines
 from ..tables import FORMAT, print_json, show
 from ..terminal import Line, print_lines
 from ..times import age, age_s, parse_timestamp, since
+from ..unknown_names import refusal, reject_datacenter_flag, unknown_service_notes
 from ..verdicts import fetch_verdicts
 from .preceding import authors_of, last_intention_change
 from .problems import problem_lines
@@ -33,6 +42,10 @@ NODES_SHOWN: Final = 10
 FLAPPING_S: Final = 600.0
 FLAPPING_CHANGES: Final = 4
 """A check is flapping if its status changed this many times within `FLAPPING_S`."""
+SYNCING: Final = "This agent has not synced its catalog yet, so it cannot tell what DNS returns."
+NOT_RUN: Final = (
+    "svcmesh does not run the checks of external services: their status is as last written"
+)
 _BODY: Final = " " * 6
 
 
@@ -61,9 +74,11 @@ def why(
 
     NAME can also be a DNS name, in full or as other commands print it: web.service.consul,
     primary.db, _db._primary or main.query. The output then says which instances DNS returns for
-    that name. If the agent's catalog cannot tell, as for db.service.dc2, the command sends a DNS
-    query and prints what `svcmesh resolve` does. The exit code is 1 for an unknown name.
+    that name, which datacenter answers, and whether its result is stale. If the agent's catalog
+    cannot tell, as for db.service.dc2, the command sends a DNS query and prints what
+    `svcmesh resolve` does. The exit code is 1 for an unknown name.
     """
+    reject_datacenter_flag(args)
     if len(args) != 1:
         raise CommandError("Expected one argument: the name of a node, or of a service")
     reject_empty(**{"from": from_})  # Otherwise the exit code 0 would read as "allowed".
@@ -75,17 +90,21 @@ def why(
         return _explain_connection(client, from_, args[0], as_json=as_json)
     with failing("Error retrieving the explanation"):
         found = _explain(client, args[0], is_node=node, is_service=service)
-    if found is None:
+    # Scripts expect the fields of `resolve` for a query that has failed over.
+    if found is None or (as_json and found.get("FailsOver")):
         is_known = print_resolution(client, args, as_json=as_json)
         return 0 if is_known else 1
-    lines = [found["Summary"], ""] if "Summary" in found else []
+    lines = [found["Summary"], *found["Notes"], ""] if "Summary" in found else []
+    if found.get("Syncing"):
+        lines += [SYNCING, ""]
     if "Instances" not in found:
         lines += node_report(found)
     elif found["Instances"]:
         lines += service_report(found)
     elif "Former" in found:
         name = found.get("Service", args[0])
-        lines += [*_former_report(name, found), *remote_instance_notes(client, name)]
+        lines += _former_report(name, found)
+        lines += [] if found.get("Syncing") else remote_instance_notes(client, name)
     show(found, lambda _: echo_lines(*lines), as_json=as_json)
     if not as_json and (problems := found.get("Problems")):
         print_lines([Line(), *problem_lines(problems, authors_of(client, problems))])
@@ -126,13 +145,20 @@ def _explain(client: Client, name: str, *, is_node: bool, is_service: bool) -> J
 
     `name` is read as a DNS name unless a service, instance or node has exactly that name.
     """
+    found = None
     if "." in name:
-        is_dns_name = not _is_known(client, name)
+        with suppress(CommandError, ForbiddenError):
+            found = _fetch_explanation(client, name, is_node=False, is_service=False)
+        is_dns_name = not _is_known(found)
+        if is_dns_name and found and found.get("Syncing"):
+            return _explain_while_syncing(client, name, is_node=is_node)
     else:
         # Try this first, because reading a routing policy waits for the catalog to sync.
         with suppress(CommandError, NotFoundError, ForbiddenError):
             found = _fetch_explanation(client, name, is_node=is_node, is_service=is_service)
-            if "Instances" not in found or any(one["Answered"] for one in found["Instances"]):
+            if "Instances" not in found or found.get("Syncing"):
+                return found
+            if any(one["Answered"] for one in found["Instances"]):
                 return found
         # A policy can answer with the instances of other services, which a service's report lacks.
         is_dns_name = not is_node and has_policy(client, name)
@@ -151,33 +177,65 @@ def _explain(client: Client, name: str, *, is_node: bool, is_service: bool) -> J
     return _explain_literal(client, name, is_node=is_node, is_service=is_service)
 
 
+def _explain_while_syncing(client: Client, name: str, *, is_node: bool) -> Json:
+    """Explain the local service or node in a DNS name, without any read that awaits the sync."""
+    settings = domain_settings(client)
+    local = (None, settings.get("Datacenter", "").lower())
+    match parse_dns_name(name, A, settings) or parse_short_name(name):
+        case NodeName(node, datacenter=datacenter) if datacenter in local:
+            name, is_node = node, True
+        case ServiceName(service, datacenter=datacenter) if datacenter in local:
+            name = service.removeprefix(CONNECT)
+        case NodeName() | ServiceName() | QueryName():
+            raise CommandError(f"{SYNCING} Run `svcmesh doctor`.")
+        case _:
+            name = name if is_node else name.rpartition(".")[2]
+    found = _fetch_explanation(client, name, is_node=is_node, is_service=not is_node)
+    return found if is_node else {"Service": name, **found}
+
+
 def _explain_dns_name(client: Client, name: str, parsed: ServiceName | QueryName) -> Json:
-    verdicts = fetch_verdicts(client, parsed)
+    if is_remote(client, parsed):
+        return None
+    try:
+        verdicts = fetch_verdicts(client, parsed)
+    except ForbiddenError:
+        raise
+    except HttpStatusError:
+        verdicts = None  # The catalog is incomplete, which both fallbacks report.
     if verdicts is None:
         match parsed:
             case ServiceName(service, None, None) if not service.startswith(CONNECT):
                 return _explain_literal(client, service, is_node=False, is_service=True)
+            case QueryName(query) if denied := refusal(client, "query", query):
+                raise CommandError(denied)
             case _:
                 return None
+    if verdicts.fails_over and verdicts.remote is None:
+        return None  # An agent of release 1.7.0 does not report the failover.
+    found = explain_name(client, name, parsed, verdicts)
     if verdicts.fails_over:
-        return None
-    found = explain_name(client, name, verdicts)
+        return found | {"FailsOver": True}
     if not (found["Instances"] or "Former" in found):
         if verdicts.policy:
             return None  # `resolve` shows the state of each target, also in other datacenters.
         unknown = f'No current or former service named "{verdicts.service}" is known'
-        raise CommandError("\n".join([unknown, *remote_instance_notes(client, verdicts.service)]))
+        if verdicts.is_filtered:
+            unknown = f"Your ACL token cannot read the instances of service {verdicts.service}"
+        if isinstance(parsed, QueryName):
+            unknown += f". The prepared query {parsed.query} selects that service."
+        raise CommandError("\n".join([unknown, *unknown_service_notes(client, verdicts.service)]))
     return found
 
 
 def _explain_literal(client: Client, name: str, *, is_node: bool, is_service: bool) -> Json:
     try:
         return _fetch_explanation(client, name, is_node=is_node, is_service=is_service)
-    except (NotFoundError, CommandError):
+    except (NotFoundError, ForbiddenError, CommandError):
         if not is_service:
             _reject_wan_member(client, name)
         if not is_node:
-            for note in remote_instance_notes(client, name):
+            for note in unknown_service_notes(client, name):
                 echo(note, err=True)
         raise
 
@@ -194,11 +252,9 @@ def _reject_wan_member(client: Client, name: str) -> None:
             )
 
 
-def _is_known(client: Client, name: str) -> bool:
-    """Return whether a current or former service, instance or member has exactly this name."""
-    try:
-        found = _fetch_explanation(client, name, is_node=False, is_service=False)
-    except (CommandError, ForbiddenError):
+def _is_known(found: Json) -> bool:
+    """Return whether an explanation has a current or former service, instance or member."""
+    if found is None:
         return False
     return "Instances" not in found or bool(found["Instances"] or found["Former"])
 
@@ -266,7 +322,7 @@ def service_report(found: dict[str, Json]) -> Iterator[str]:
         for position, reason in enumerate(reasons):
             yield f"  {'and' if position else 'because'} {reason}"
         for position, check in enumerate(excluding, len(reasons)):
-            yield f"  {'and' if position else 'because'} {_describe_check(check, found)}"
+            yield f"  {'and' if position else 'because'} {_describe_check(check, instance, found)}"
             if check["Kind"] != "member":
                 yield from _output(check)
                 yield from _history(check)
@@ -274,13 +330,15 @@ def service_report(found: dict[str, Json]) -> Iterator[str]:
                 yield from (f"    {line}" for line in _timeline(instance["Member"]["Timeline"]))
         for check in instance["Checks"]:
             if not check["Excludes"]:
-                yield f"  {_describe_check(check, found)}"
+                yield f"  {_describe_check(check, instance, found)}"
                 if check["Status"] != "passing" or _tag_result(check):
                     yield from _output(check)
                 if is_flapping(check):
                     yield from _history(check)
         if all(map(_tag_result, instance["Checks"])) and not instance.get("Datacenter"):
             yield "  it has no health checks"
+        if instance["External"] and instance["Checks"]:
+            yield f"  {NOT_RUN}"
         yield from _policy_lines(instance)
         if queries := instance.get("Queries"):
             more = ", and more" if instance.get("MoreQueries") else ""
@@ -324,9 +382,12 @@ def _tag_result(check: dict[str, Json]) -> TagResult | None:
     return parse_tag_result(check["Status"], check["Output"] or "")
 
 
-def _describe_check(check: dict[str, Json], found: dict[str, Json]) -> str:
+def _describe_check(
+    check: dict[str, Json], instance: dict[str, Json], found: dict[str, Json]
+) -> str:
+    seen = "" if instance["External"] else f", seen by {check['SeenBy']}"
     if result := _tag_result(check):
-        return f"its tag check {check['CheckID']} is {result.state}, seen by {check['SeenBy']}"
+        return f"its tag check {check['CheckID']} is {result.state}{seen}"
     status = check["Status"]
     match check["Kind"]:
         case "member":
@@ -338,9 +399,7 @@ def _describe_check(check: dict[str, Json], found: dict[str, Json]) -> str:
         case kind:
             owner = "a check of its node" if kind == "node" else "its check"
             named = f" ({check['Name']})" if check["Name"] != check["CheckID"] else ""
-            description = (
-                f"{owner} {check['CheckID']}{named} is {status}, seen by {check['SeenBy']}"
-            )
+            description = f"{owner} {check['CheckID']}{named} is {status}{seen}"
     return ", ".join(filter(None, (description, _since(check, found))))
 
 

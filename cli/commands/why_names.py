@@ -3,17 +3,25 @@
 The verdicts are those that `resolve` shows. This module adds each instance's checks and history.
 """
 
+from collections.abc import Iterator
 from contextlib import suppress
+from typing import Final
 
+from dnsserver.names import QueryName, ServiceName
 from svcmesh.lib.golang.urls import path_segment
-from svcmesh.lib.phrases import format_count
+from svcmesh.lib.phrases import format_count, join_truncated
 from svcmesh.routing.reasons import check_reason
 
 from ..client import Client, ForbiddenError, Json, NotFoundError
+from ..query_notes import query_notes
 from ..verdicts import Verdicts
 
+TAGS_SHOWN: Final = 10
 
-def explain_name(client: Client, name: str, verdicts: Verdicts) -> dict[str, Json]:
+
+def explain_name(
+    client: Client, name: str, parsed: ServiceName | QueryName, verdicts: Verdicts
+) -> dict[str, Json]:
     """Return a name's explanation in the format of `/v1/agent/why/service/`, with `Summary`."""
     found: dict[str, Json] = {}
     details: dict[tuple[str, str], Json] = {}
@@ -30,9 +38,17 @@ def explain_name(client: Client, name: str, verdicts: Verdicts) -> dict[str, Jso
         _with_details(one, details.get((one["Node"], one["ServiceID"]), {}), verdicts)
         for one in verdicts.instances
     ]
-    instances.sort(key=lambda one: (one["Answered"], one["Node"], one["ServiceID"]))
+    # The instances that only their health excludes come first, such as a failed primary.
+    instances.sort(
+        key=lambda one: (one["Answered"], bool(one["Omitted"]), one["Node"], one["ServiceID"])
+    )
+    if isinstance(parsed, QueryName):
+        notes = query_notes(parsed, verdicts)
+    else:
+        notes = _policy_notes(verdicts) if verdicts.policy else _tag_notes(parsed.tag, instances)
     return found | {
         "Summary": _summary(name, verdicts),
+        "Notes": [*notes],
         "Service": verdicts.service,
         "Instances": instances,
         "Problems": problems,
@@ -68,9 +84,33 @@ def _with_details(verdict: Json, details: Json, verdicts: Verdicts) -> dict[str,
     }
 
 
+def _policy_notes(verdicts: Verdicts) -> Iterator[str]:
+    if verdicts.step == "stale":
+        yield (
+            f"The result is stale: {_answering_datacenters(verdicts) or 'its datacenter'} cannot "
+            "be reached now, so DNS returns the last known instances."
+        )
+    elif verdicts.step == "unreachable":
+        yield "A datacenter of the policy cannot be reached. `svcmesh resolve` shows each target."
+
+
+def _tag_notes(tag: str | None, instances: list[Json]) -> Iterator[str]:
+    tags = sorted({each.lower() for one in instances for each in one.get("Tags") or ()})
+    if tag and tags and tag not in tags:
+        yield f"The instances have these tags: {join_truncated(tags, TAGS_SHOWN)}."
+
+
+def _answering_datacenters(verdicts: Verdicts) -> str:
+    """Return the datacenters of the returned instances, or "" if all are local."""
+    names = sorted({one["Datacenter"] for one in verdicts.instances if one["Answered"]})
+    return " and ".join(name or "this datacenter" for name in names) if any(names) else ""
+
+
 def _summary(name: str, verdicts: Verdicts) -> str:
     count = sum(one["Answered"] for one in verdicts.instances)
     instances = format_count(count, "instance") if count else "no instance"
+    if datacenters := _answering_datacenters(verdicts):
+        instances += f" in {datacenters}"
     readable = " that your ACL token can read" if verdicts.is_filtered else ""
     policy = f", by routing policy {verdicts.policy}" if verdicts.policy else ""
     return f"{name.removesuffix('.')} resolves to {instances}{readable}{policy}"

@@ -204,6 +204,7 @@ async def why_service(call: Call) -> Response:
     head = {
         "AskedOf": redact_node(components.config.node_name, acl_filter),
         "RemembersSince": format_rfc3339(components.explainer.remembers_since_utc),
+        "Syncing": not components.readiness.is_ready,
         "Problems": await problems_json(call, related),
     }
     names = await _explain_names(call, {instance.service.lower() for instance in found})
@@ -225,6 +226,7 @@ async def _why_no_instances(call: Call) -> Response:
                 "Instances": [],
                 "Former": [former_json(change) for change in former],
                 "Complete": components.readiness.is_whole,
+                "Syncing": not components.readiness.is_ready,
                 "Problems": await problems_json(call, related),
             }
             return await json_response(call, body)
@@ -316,6 +318,7 @@ def _instance_json(
         "Service": instance.service,
         "Address": instance.address,
         "Port": instance.port,
+        "Tags": row.record.tags,
         "External": instance.is_external,
         "Answered": verdict.is_returned,
         "Reasons": verdict.reasons,

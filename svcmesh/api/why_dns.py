@@ -1,25 +1,30 @@
 """`/v1/agent/why/dns/` and `why/query/`: the instances that DNS returns. Not in Consul."""
 
+import asyncio
 from collections.abc import Iterator, Mapping
 from typing import Final
 
 from dnsserver.names import CONNECT
 from dnsserver.records import AAAA, A
+from svcmesh.acl.authorizer import Resource
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.explanations import dns_explainer, query_explainer, uses_consul_catalog
 from svcmesh.api.common.parameters import flag
 from svcmesh.api.common.readiness import require_no_doubt, wait_for_catalog_sync
 from svcmesh.api.components import Call
-from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.catalog.records import QueryRecord
+from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.time_slicing import collect, run_sliced
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryNotFoundError
-from svcmesh.queries.failover import has_failover
+from svcmesh.queries.failover import candidates, has_failover
 from svcmesh.queries.selection import Selection
-from svcmesh.routing.explanation import SUSPECTED, Explanation, Verdict
+from svcmesh.routing.answers import instance_answer
+from svcmesh.routing.explanation import SUSPECTED, Explanation, Verdict, add_remote
 
 _TYPES: Final = {"": None, "SRV": None, "A": A, "AAAA": AAAA}
 
@@ -49,8 +54,15 @@ async def why_dns(call: Call) -> Response:
 
 
 async def why_query(call: Call) -> Response:
-    """Say for each local instance whether DNS returns it for `NAME.query.DOMAIN`, or why not."""
+    """Say for each instance whether DNS returns it for `NAME.query.DOMAIN`, or why not.
+
+    If DNS asks other datacenters, `Remote` has the outcome. `?stored-in=` explains a query that is
+    stored in another datacenter.
+    """
     type_ = await _prepare(call)
+    datacenter = (call.param("stored-in") or "").lower()
+    if datacenter not in ("", call.components.view.datacenter.lower()):
+        return await _why_remote_query(call, datacenter, type_)
     may_read = result_filter_of(call).queries
     try:
         query, stored = call.components.queries.engine.resolve(call.rest)
@@ -65,7 +77,59 @@ async def why_query(call: Call) -> Response:
         selection.service, selection.mismatch, selection.excluding_checks, type_
     )
     head = {"Service": query.service.removeprefix(CONNECT), "HasFailover": has_failover(query)}
+    if has_failover(query) and (remote := await _add_remote_result(call, found, "", type_)):
+        head["Remote"] = remote | await _failover_datacenters(call, query)
     return await _respond(call, found, head)
+
+
+async def _why_remote_query(call: Call, datacenter: str, type_: int | None) -> Response:
+    if not result_filter_of(call).may_read(Resource.QUERY, call.rest):
+        raise QueryNotFoundError
+    found = Explanation(None, {}, [])
+    remote = await _add_remote_result(call, found, datacenter, type_)
+    return await _respond(call, found, {"Service": "", "HasFailover": False, "Remote": remote})
+
+
+async def _add_remote_result(
+    call: Call, found: Explanation, datacenter: str, type_: int | None
+) -> dict[str, object] | None:
+    """Add the instances that DNS gets from other datacenters to `found`, and return the outcome.
+
+    Return None if DNS asks no other datacenter.
+    """
+    components = call.components
+    try:
+        result = await asyncio.create_task(
+            components.dns_queries.remote_result(call.rest, datacenter, call.request.remote)
+        )
+    except QueryNotFoundError:
+        raise
+    except SvcmeshError as error:
+        return {"Datacenter": "", "Failovers": 0, "StaleSeconds": None, "Error": str(error)}
+    if result is None:
+        return None
+    is_local = result.datacenter.lower() == components.view.datacenter.lower()
+    prefers_wan = components.config.translate_wan_addrs and not is_local
+    instances = await collect(instance_answer(row, prefers_wan=prefers_wan) for row in result.rows)
+    await run_sliced(add_remote(found, result.datacenter, instances, type_))
+    return {
+        "Datacenter": result.datacenter if instances else "",
+        "Failovers": result.failovers,
+        "StaleSeconds": None if result.stale_s is None else round(result.stale_s),
+        "Error": "",
+    }
+
+
+async def _failover_datacenters(call: Call, query: QueryRecord) -> dict[str, object]:
+    """List the datacenters that a query tries in order, and the unknown ones that it names."""
+    failover = call.components.queries.failover
+    names = [place.name for place in await failover.places()]
+    known = {name.lower() for name in names}
+    unknown = [name for name in query.datacenters or () if name.lower() not in known]
+    return {
+        "Candidates": candidates(query, names[1:]),
+        "Unknown": unknown if failover.knows_datacenters() else [],
+    }
 
 
 async def _prepare(call: Call) -> int | None:

@@ -22,7 +22,13 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.loop.time_slicing import TimeSlicer, run_sliced
 from svcmesh.routing.answers import node_answer, weighted_answer
 from svcmesh.routing.evaluation import Choice, local_services
-from svcmesh.routing.reasons import address_reason, check_reason, has_ip_address, name_reason
+from svcmesh.routing.reasons import (
+    DNS_CREDENTIAL,
+    address_reason,
+    check_reason,
+    has_ip_address,
+    name_reason,
+)
 from svcmesh.routing.router import Caller, Routed, Router, Rows
 from svcmesh.routing.selectors import Selector
 from svcmesh.routing.status import policy_reason
@@ -38,7 +44,7 @@ class DnsRules(Struct, frozen=True):
     suspects: Container[str] = ()
     """The names of the suspected nodes whose instances DNS omits."""
     follows_policies: bool = True
-    credential: str = "the agent's ACL token for DNS"
+    credential: str = DNS_CREDENTIAL
     """Names the token of `authorizer` in reasons. A prepared query can have its own token."""
 
 
@@ -68,7 +74,7 @@ class Explanation(Struct, frozen=True):
     local: dict[ServiceRow, Verdict]
     """All instances of the name's service, and of the services that its policy refers to."""
     remote: list[tuple[str, ServiceAnswer, Verdict]]
-    """The instances that the policy selects in other datacenters, each with its datacenter."""
+    """The instances that are selected in other datacenters, each with its datacenter."""
 
 
 class DnsExplainer:
@@ -137,12 +143,10 @@ class DnsExplainer:
         if not isinstance(choice.instances, ServicePool):
             yield from self._add_local(found, choice.instances, target.name, type_)
             return
-        instances = choice.instances.instances()
-        reasons = yield from _omissions(found, instances, type_, choice.instances.suspects)
-        for one, reason in zip(instances, reasons, strict=True):
-            verdict = Verdict(not reason, target.name, other=reason)
-            found.remote.append((target.datacenter, one, verdict))
-            yield
+        pool = choice.instances
+        yield from add_remote(
+            found, target.datacenter, pool.instances(), type_, target.name, pool.suspects
+        )
 
     def _add_local(
         self, found: Explanation, rows: Rows, target: str, type_: int | None
@@ -185,6 +189,21 @@ class DnsExplainer:
             return ""
         need = self._filter.missing_for(row)
         return f'{self._rules.credential} lacks {need.resource.value}:read on "{need.name}"'
+
+
+def add_remote(
+    found: Explanation,
+    datacenter: str,
+    instances: Sequence[ServiceAnswer],
+    type_: int | None,
+    target: str = "",
+    suspects: Container[str] = (),
+) -> Generator[None]:
+    """Add the verdicts on the instances that another datacenter has returned."""
+    reasons = yield from _omissions(found, instances, type_, suspects)
+    for one, reason in zip(instances, reasons, strict=True):
+        found.remote.append((datacenter, one, Verdict(not reason, target, other=reason)))
+        yield
 
 
 def _check_reason(check: CheckRow) -> str:

@@ -1,5 +1,7 @@
 """The wording of why DNS leaves out an instance, for reasons that need no routing policy."""
 
+from typing import Final
+
 from dnsserver.instances import ServiceAnswer
 from dnsserver.labels import encode_name
 from dnsserver.pool import address_of, locate_all
@@ -10,6 +12,9 @@ from svcmesh.catalog.records import (
     SERVICE_MAINTENANCE_PREFIX,
 )
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
+
+DNS_CREDENTIAL: Final = "the agent's ACL token for DNS"
+"""Begins the reason for an instance that this token cannot read."""
 
 
 def check_reason(check_id: str, status: str, output: str = "") -> str:

@@ -26,9 +26,8 @@ def _agent(api):
 )
 def test_dns_name_in_the_agents_domain_is_translated(run, api, command, path):
     run(*command.split())
-    lookups = [
-        one for one in api.paths() if not one.startswith(("/v1/catalog/", "/v1/agent/members"))
-    ]
+    for_notes = "/v1/catalog/", "/v1/agent/members", "/v1/query", "/v1/internal/acl/"
+    lookups = [one for one in api.paths() if not one.startswith(for_notes)]
     assert lookups[-1] == f"/v1/{path}"
 
 
@@ -65,7 +64,7 @@ def test_why_lists_the_instance_that_a_policy_selects_in_another_datacenter(run,
         "/v1/agent/why/dns/old", {"Policy": "old", "Step": "targets", "Instances": [verdict]}
     )
     assert run("why", "old.service").out.splitlines() == [
-        "old.service.corp resolves to 1 instance, by routing policy old",
+        "old.service.corp resolves to 1 instance in dc2, by routing policy old",
         "",
         "db on far.dc2 at 10.2.0.1:80: included in DNS",
         "  routing policy old selects it for the target db.service.dc2",
