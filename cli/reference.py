@@ -13,6 +13,8 @@ from typing import Final
 
 import click
 
+from svcmesh.config.settings.agent import SETTINGS
+
 from .examples import example_of
 from .flags import COMMAND_OPTIONS, HTTP_OPTIONS, Flag, GoCommand
 from .groups import LazyGroup
@@ -26,7 +28,8 @@ INTRODUCTION: Final = """\
 `svcmesh COMMAND -help` prints the same text. Flags can be written as `-flag=value` or
 `-flag value`, before or after the arguments. Everything after `--`, or after the name of a child
 command, is an argument. Where a command expects a value or search text, it takes even a word that
-looks like a flag, as Consul does: `kv put KEY -flags=3` stores `-flags=3`, with a warning."""
+looks like a flag, as Consul does: `kv put KEY -flags=3` stores `-flags=3`, with a warning.
+A command without a usage line takes only flags."""
 CLIENT_FLAGS: Final = """\
 ## Client flags
 
@@ -92,9 +95,10 @@ def _describe(
 ) -> Iterator[str]:
     """Yield the paragraphs for one command, with links in place of the flags that it shares.
 
-    `links` maps each table row that another section has to the anchor of that section.
+    `links` maps each table row that another section has to a link to that section.
     """
-    yield f"Usage: `{command.usage(path)}`"
+    if (usage := command.usage(path)) != f"{path} [options]":
+        yield f"Usage: `{usage}`"
     yield _markdown(inspect.cleandoc(command.help or ""))
     if example := example_of(path):
         yield f"```console\n{example}\n```"
@@ -104,12 +108,12 @@ def _describe(
         sections.setdefault(COMMAND_OPTIONS, []).extend(own)
     shared: list[str] = []
     for title, flags in sections.items():
-        shared += [
-            f"[`-{one.names[0]}`](#{links[_row(one)]})" for one in flags if _row(one) in links
-        ]
+        linked = [f"[`-{one.names[0]}`]({links[_row(one)]})" for one in flags if _row(one) in links]
+        if len(sections) == 1:
+            shared = linked
+        else:
+            yield f"**{title}**: {', '.join(linked)}" if linked else f"**{title}**"
         if rows := [row for row in map(_row, flags) if row not in links]:
-            if len(sections) > 1:
-                yield f"**{title}**"
             yield _table(rows)
     if len(own) < len(connection):
         accepted = {flag.names[0] for flag in _flags(command)}
@@ -121,11 +125,16 @@ def _describe(
         yield f"Accepts {', '.join(others)} and {last}." if others else f"Accepts {last}."
 
 
-def _links_to_create(path: str, commands: dict[str, GoCommand]) -> dict[str, str]:
-    """For an `update` command, map the rows of its `create` command to that section's anchor."""
+def _links(path: str, commands: dict[str, GoCommand]) -> dict[str, str]:
+    """Link the rows of an `update` command to `create`, and those of `agent` to their settings."""
+    if path == "agent":
+        settings = {setting.flag: setting.path for setting in SETTINGS}
+        _main, *others = commands[path].sections().values()
+        flags = [flag for section in others for flag in section if flag.names[0] in settings]
+        return {_row(flag): f"configuration.md#{settings[flag.names[0]]}" for flag in flags}
     create = f"{path.removesuffix(' update')} create"
     flags = _flags(commands[create]) if create in commands else []
-    return dict.fromkeys(map(_row, flags), create.replace(" ", "-"))
+    return dict.fromkeys(map(_row, flags), f"#{create.replace(' ', '-')}")
 
 
 def _index(title: str, names: Iterable[str]) -> str:
@@ -151,7 +160,7 @@ def reference() -> str:
         for path, command in commands.items():
             if path != name:
                 parts.append(f"### {path}")
-            links = _links_to_create(path, commands) | dict.fromkeys(output_rows, "output-flags")
+            links = _links(path, commands) | dict.fromkeys(output_rows, "#output-flags")
             parts += _describe(f"svcmesh {path}", command, client_rows, links)
     return "\n\n".join(parts) + "\n"
 

@@ -11,7 +11,6 @@ def test_cli_page_is_up_to_date() -> None:
 
 def test_nested_command_has_a_section_with_its_flags() -> None:
     section = reference().partition("\n### acl token create\n")[2].partition("\n#")[0]
-    assert "Usage: `svcmesh acl token create [options]" in section
     assert "| `-policy-name=" in section
     assert "[`-meta`](#output-flags) and the [client flags](#client-flags)." in section
 
@@ -30,3 +29,12 @@ def test_command_names_the_client_flags_that_it_lacks() -> None:
 
 def test_client_flags_are_described_once() -> None:
     assert reference().count("| `-http-addr=") == 1
+
+
+def test_only_commands_with_arguments_have_a_usage_line() -> None:
+    assert "Usage: `svcmesh acl bootstrap [options] [FILE]`" in reference()
+    assert "Usage: `svcmesh acl token create" not in reference()
+
+
+def test_flags_of_the_agent_link_to_their_settings() -> None:
+    assert "[`-dns-port`](configuration.md#ports.dns)" in reference()

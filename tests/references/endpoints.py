@@ -102,7 +102,9 @@ def declared_permission(permission: Permission) -> str:
 
 
 def _rows() -> Iterator[str]:
+    """Yield the table's rows. Requests with the same description share one."""
     described, endpoints = descriptions(), all_endpoints()
+    requests = defaultdict(list)
     for method, path in sorted(endpoints, key=lambda key: (key[1], METHODS.index(key[0]))):
         endpoint = endpoints[method, path]
         declared = declared_permission(endpoint.permission) or "depends on the request"
@@ -111,7 +113,9 @@ def _rows() -> Iterator[str]:
         mark = " (svcmesh only)" if is_addition else ""
         for one in described.get((method, path), [Description(path)]):
             permission = re.sub(r"\w+:\w+", r"`\g<0>`", one.permission or declared)
-            yield f"| `{method} {one.path}` | {one.purpose}{mark} | {permission} | {dc} |\n"
+            requests[f"{one.purpose}{mark} | {permission} | {dc}"].append(f"`{method} {one.path}`")
+    for description, alike in requests.items():
+        yield f"| {', '.join(alike)} | {description} |\n"
 
 
 def reference() -> str:

@@ -88,13 +88,20 @@ def _describe(kind: type) -> Iterator[str]:
         )
     if kind.__name__ in CONSTRUCTED:
         yield from _method(kind.__name__, kind.__init__)
+    awaited = []
     for name, member in vars(kind).items():
         function = getattr(member, "__func__", member)
         is_internal = name in INTERNAL and kind is not client.Policy
         # An override without a docstring is described with its base class.
         is_repeated = not function.__doc__ and any(hasattr(base, name) for base in kind.__bases__)
         if inspect.isfunction(function) and _is_shown(name) and not (is_internal or is_repeated):
-            yield from _method(name, function, is_brief=_is_mirrored(kind, name))
+            if _is_mirrored(kind, name) and inspect.iscoroutinefunction(function):
+                awaited.append(f"`{name}`")
+            else:
+                yield from _method(name, function, is_brief=_is_mirrored(kind, name))
+    if awaited:
+        blocking = kind.__name__.removeprefix("Async")
+        yield f"These methods are as in `{blocking}`, but must be awaited: {', '.join(awaited)}.\n"
 
 
 def _attributes(kind: type) -> Iterator[tuple[str, str, str]]:
