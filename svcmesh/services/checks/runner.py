@@ -122,7 +122,9 @@ async def run_probe(
     """Run a check's probe once. A timeout or `ProbeError` becomes a critical result."""
     probe, timeout_s = definition.probe, definition.timeout_s
     assert probe is not None
-    context = ProbeContext(dialer, output_bytes_max, timeout_s, bytearray())
+    context = ProbeContext(
+        dialer, output_bytes_max, timeout_s, bytearray(), decides_tag=bool(definition.tag)
+    )
     try:
         async with asyncio.timeout(timeout_s):
             return await probe.probe(context)

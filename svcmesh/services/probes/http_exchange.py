@@ -2,7 +2,7 @@
 
 import asyncio
 from typing import Final
-from urllib.parse import quote, urljoin, urlsplit
+from urllib.parse import SplitResult, quote, urljoin, urlsplit
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.golang.urls import unbracketed
@@ -59,6 +59,8 @@ class _RedirectChain:
 
     def __init__(self, probe: HttpProbe, context: ProbeContext, body_until: float) -> None:
         self._probe, self._context, self._body_until = probe, context, body_until
+        self._stays_on_instance = context.decides_tag and bool(probe.passing_codes)
+        """A standby may redirect to the active instance, and must not get that instance's tag."""
         self.has_dropped_host = False
         """Whether a request was sent without the check's Host header."""
 
@@ -85,10 +87,16 @@ class _RedirectChain:
                 former, url = url, urljoin(url, location)
                 header = _redirected_header(probe, former, url)
                 drops_host = drops_host or bool(urlsplit(location).scheme)
+                is_refused = self._stays_on_instance and not _is_same_instance(former, url)
             except ValueError:
                 raise ProbeError(
                     f'{failed}: failed to parse Location header "{redact_url(location)}"'
                 ) from None
+            if is_refused:
+                raise ProbeError(
+                    f'{failed}: {response.status} redirect to "{redact_url(url)}", which is a '
+                    "different host or port"
+                )
             if response.status < 307 and method != "HEAD":
                 method, body = "GET", b""
         raise ProbeError(f'{verb} "{redact_url(url)}": stopped after {REDIRECTS_MAX} redirects')
@@ -100,6 +108,17 @@ def _location(response: CheckResponse) -> str:
         return location.decode()
     except UnicodeDecodeError:
         return quote(location, safe=bytes(range(0x80)))
+
+
+def _is_same_instance(former: str, url: str) -> bool:
+    """Return whether a redirect keeps the host, and either keeps the port or switches to HTTPS."""
+    source, target = urlsplit(former), urlsplit(url)
+    is_upgrade = (source.scheme, target.scheme) == ("http", "https")
+    return source.hostname == target.hostname and (is_upgrade or _port(source) == _port(target))
+
+
+def _port(url: SplitResult) -> int:
+    return url.port or (443 if url.scheme == "https" else 80)
 
 
 def _redirected_header(probe: HttpProbe, former: str, url: str) -> Header:

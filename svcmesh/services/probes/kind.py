@@ -31,6 +31,8 @@ class ProbeContext(NamedTuple):
     """The probe is canceled after this long."""
     partial_output: bytearray
     """Empty at first. A probe can collect its output here, so that a timeout does not lose it."""
+    decides_tag: bool = False
+    """Whether the result decides a tag, so that only the instance's own response may count."""
 
 
 class Probe(Protocol):

@@ -58,12 +58,12 @@ class Outcome(NamedTuple):
     connections: list[Connection]
 
 
-def play(probe, *scripts, timeout_s=TIMEOUT_S):
+def play(probe, *scripts, timeout_s=TIMEOUT_S, tag=""):
     """Run `probe`, and check that it opens one connection for each script and closes them all."""
     dialer = ScriptedDialer(scripts)
 
     async def main():
-        definition = CheckDefinition("c", "c", probe, timeout_s=timeout_s)
+        definition = CheckDefinition("c", "c", probe, timeout_s=timeout_s, tag=tag)
         result = await run_probe(definition, dialer, output_bytes_max=4096)
         return Outcome(
             result.status, result.output, asyncio.get_running_loop().time(), dialer.connections

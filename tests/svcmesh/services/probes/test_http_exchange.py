@@ -141,6 +141,38 @@ def test_chain_of_redirects_is_limited(last, output):
     assert output in play(HttpProbe(URL), *[redirect("/")] * REDIRECTS_MAX, last).output
 
 
+@pytest.mark.parametrize(
+    "locations", [["/role"], ["http://APP.test:80/"], ["https://app.test:8443/", "/role"]]
+)
+def test_tag_check_follows_redirects_within_its_instance(locations):
+    probe = HttpProbe(URL, passing_codes=(200,))
+    assert play(probe, *map(redirect, locations), status(200), tag="active").status == "passing"
+
+
+@pytest.mark.parametrize(
+    "locations",
+    [
+        ["http://other.test/"],
+        ["https://www.app.test/"],
+        ["/role", "http://app.test:81/"],
+        ["https://app.test/", "https://app.test:8443/"],
+        ["https://app.test/", "http://app.test/role"],
+    ],
+)
+def test_only_a_tag_check_with_listed_codes_refuses_a_redirect_to_another_instance(locations):
+    probe, redirects = HttpProbe(URL, passing_codes=(200,)), [*map(redirect, locations)]
+    outcome = play(probe, *redirects, tag="active")
+    assert outcome.status == "critical"
+    assert f'302 redirect to "{locations[-1]}"' in outcome.output
+    assert play(probe, *redirects, status(200)).status == "passing"
+    assert play(HttpProbe(URL), *redirects, status(200), tag="active").status == "passing"
+
+
+def test_listed_redirect_to_another_instance_turns_the_tag_on():
+    probe = HttpProbe(URL, passing_codes=(302,))
+    assert play(probe, redirect("http://other.test/"), tag="standby").status == "passing"
+
+
 @pytest.mark.parametrize(("locations", "host"), [(["/a"], "virtual"), ([URL, "/a"], "app.test")])
 def test_host_header_is_dropped_from_the_first_absolute_redirect_on(locations, host):
     probe = HttpProbe(URL, header=(("Host", ("virtual",)),))
