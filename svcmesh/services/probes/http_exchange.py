@@ -1,6 +1,8 @@
 """The HTTP client for health checks. Each request uses a new connection."""
 
 import asyncio
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 from urllib.parse import SplitResult, quote, urljoin, urlsplit
 
@@ -22,6 +24,8 @@ BODY_SHARE: Final = 0.9
 
 Many small servers wait for the client to close the connection, and some responses are streams.
 """
+REDIRECT_BODY_SHARE: Final = 0.1
+"""The same for the bodies of redirects, which must leave time for the requests that follow."""
 
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 _SECRETS: Final = frozenset({"authorization", "www-authenticate", "cookie", "cookie2"})
@@ -34,8 +38,7 @@ async def probe_http(probe: HttpProbe, context: ProbeContext) -> ProbeResult:
     Raises:
         ProbeError: The request is invalid or no final response arrived.
     """
-    body_until = asyncio.get_running_loop().time() + BODY_SHARE * context.timeout_s
-    chain, result = _RedirectChain(probe, context, body_until), None
+    chain, result = _RedirectChain(probe, context), None
     try:
         result = await chain.follow(keeps_host=False)
     except ProbeError:
@@ -57,8 +60,13 @@ async def probe_http(probe: HttpProbe, context: ProbeContext) -> ProbeResult:
 class _RedirectChain:
     """The requests of one probe, from the check's URL to the final response."""
 
-    def __init__(self, probe: HttpProbe, context: ProbeContext, body_until: float) -> None:
-        self._probe, self._context, self._body_until = probe, context, body_until
+    def __init__(self, probe: HttpProbe, context: ProbeContext) -> None:
+        self._probe, self._context = probe, context
+        final_codes = _REDIRECTS if probe.disables_redirects else probe.passing_codes
+        self._followed = _REDIRECTS.difference(final_codes)
+        """The status codes of the redirects to follow."""
+        started_at = asyncio.get_running_loop().time()
+        self._body_until = partial(_body_deadline, started_at, context.timeout_s, self._followed)
         self._stays_on_instance = context.decides_tag and bool(probe.passing_codes)
         """A standby may redirect to the active instance, and must not get that instance's tag."""
         self.has_dropped_host = False
@@ -78,8 +86,7 @@ class _RedirectChain:
                 response = await _exchange(request, body, probe, context, self._body_until)
             except ProbeError as error:
                 raise ProbeError(f"{failed}: {error}") from error
-            is_final = probe.disables_redirects or response.status in probe.passing_codes
-            if response.status not in _REDIRECTS or is_final:
+            if response.status not in self._followed:
                 return _result(probe, response, context.output_bytes_max)
             if not (location := unbracketed(_location(response))):
                 raise ProbeError(f"{failed}: {response.status} response missing Location header")
@@ -100,6 +107,13 @@ class _RedirectChain:
             if response.status < 307 and method != "HEAD":
                 method, body = "GET", b""
         raise ProbeError(f'{verb} "{redact_url(url)}": stopped after {REDIRECTS_MAX} redirects')
+
+
+def _body_deadline(
+    started_at: float, timeout_s: float, followed: frozenset[int], status: int
+) -> float:
+    """Return when to stop waiting for the body of a response with the code `status`."""
+    return started_at + timeout_s * (REDIRECT_BODY_SHARE if status in followed else BODY_SHARE)
 
 
 def _location(response: CheckResponse) -> str:
@@ -152,7 +166,11 @@ def _result(probe: HttpProbe, response: CheckResponse, output_bytes_max: int) ->
 
 
 async def _exchange(
-    request: Request, body: bytes, probe: HttpProbe, context: ProbeContext, body_until: float
+    request: Request,
+    body: bytes,
+    probe: HttpProbe,
+    context: ProbeContext,
+    body_until: Callable[[int], float],
 ) -> CheckResponse:
     tls = await context.dialer.tls_context(probe) if request.uses_tls else None
     exchange = await context.dialer.connect(
@@ -171,12 +189,14 @@ class _Exchange(asyncio.Protocol):
     """Sends one HTTP request. `done` resolves to the response or fails with `ProbeError`.
 
     Only the status code determines health, so a partial body is accepted when the connection closes
-    or at `body_until`. The body of a redirect is not awaited.
+    or at the time that `body_until` returns for that code.
     """
 
     transport: asyncio.Transport
 
-    def __init__(self, request: bytes, *, is_head: bool, body_until: float) -> None:
+    def __init__(
+        self, request: bytes, *, is_head: bool, body_until: Callable[[int], float]
+    ) -> None:
         self._loop = asyncio.get_running_loop()
         self.done: asyncio.Future[CheckResponse] = self._loop.create_future()
         self._request, self._response = request, CheckResponse(is_head=is_head)
@@ -197,10 +217,11 @@ class _Exchange(asyncio.Protocol):
         except InvalidResponseError as error:
             self._fail(f"net/http: HTTP/1.x transport connection broken: {error}")
             return
-        if response.is_complete or (response.has_header and response.status in _REDIRECTS):
+        if response.is_complete:
             self.done.set_result(response)
         elif response.has_header and self._body_timer is None:
-            self._body_timer = self._loop.call_at(self._body_until, self._accept_response)
+            accept_at = self._body_until(response.status)
+            self._body_timer = self._loop.call_at(accept_at, self._accept_response)
 
     def _accept_response(self) -> None:
         if not self.done.done():

@@ -6,16 +6,15 @@ parser is safe here.
 """
 
 import re
-import zlib
-from contextlib import suppress
 from typing import Final
 
-from svcmesh.net.http_response import InvalidResponseError, ResponseReader
+from svcmesh.net.http_response import InvalidResponseError
+from svcmesh.services.probes.http_body import CheckBody
 
 HEAD_BYTES_MAX: Final = 10 * 1024 * 1024
 """Limit on the status lines and headers, as in Go. Only a few headers are kept in memory."""
 KEPT_BYTES_MAX: Final = 256 * 1024
-"""Limit on each header line and on the body. The rest is ignored."""
+"""Limit on each header line. The rest is ignored."""
 
 _STATUS_LINE: Final = re.compile(rb"[A-Z]+/\d+\.\d+ +(\d{3})(?: (.*))?", re.DOTALL)
 _STATUS_START: Final = re.compile(rb"\r?[A-Z]{0,4}|[A-Z]+/.*", re.DOTALL)
@@ -31,22 +30,24 @@ class CheckResponse:
         self.status, self.reason = 0, b""
         self.fields: dict[bytes, bytes] = {}
         """The first value of each header in `_KEPT`."""
-        self.has_header = False
-        self.is_complete = False
-        """Whether the body has ended, is malformed or has reached its limit."""
         self._is_head = is_head
         self._line = b""
         self._head_bytes = 0
-        self._body = ResponseReader(is_head=False, is_lenient=True)
+        self._body: CheckBody | None = None
+
+    @property
+    def has_header(self) -> bool:
+        return self._body is not None
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the body has ended, is malformed or has reached a limit."""
+        return self._body is not None and self._body.is_complete
 
     @property
     def body(self) -> bytes:
-        """The body so far, decompressed."""
-        body = bytes(self._body.body)
-        if self.fields.get(b"content-encoding", b"").lower() == b"gzip":
-            with suppress(zlib.error):
-                return zlib.decompressobj(16 + zlib.MAX_WBITS).decompress(body, KEPT_BYTES_MAX)
-        return body
+        """The end of the body so far, decompressed."""
+        return b"" if self._body is None else bytes(self._body.tail)
 
     def feed(self, data: bytes) -> None:
         """Parse the next chunk of received data.
@@ -55,7 +56,7 @@ class CheckResponse:
             InvalidResponseError: The status line is malformed, or the headers are too long.
         """
         start = 0
-        while not self.has_header:
+        while self._body is None:
             end = data.find(b"\n", start) + 1
             part = data[start : end or None]
             self._line += part[: KEPT_BYTES_MAX - len(self._line)]
@@ -68,7 +69,7 @@ class CheckResponse:
                 return
             line, self._line, start = self._line.rstrip(b"\r\n"), b"", end
             self._read_line(line)
-        self._read_body(data[start:])
+        self._body.feed(data[start:])
 
     def _read_line(self, line: bytes) -> None:
         if not self.status:
@@ -84,8 +85,8 @@ class CheckResponse:
             # The final response follows this interim one.
             self.status, self.fields = 0, {}
         else:
-            self.has_header = True
-            self._read_body(b"HTTP/1.1 200 OK\r\n" + self._framing() + b"\r\n")
+            is_gzip = self.fields.get(b"content-encoding", b"").lower() == b"gzip"
+            self._body = CheckBody(self._framing(), is_gzip=is_gzip)
 
     def _framing(self) -> bytes:
         """Return the header line that frames the body, or b"" if it ends with the connection."""
@@ -95,13 +96,3 @@ class CheckResponse:
             return b"Transfer-Encoding: chunked\r\n"
         length = self.fields.get(b"content-length", b"")
         return b"Content-Length: %b\r\n" % length if length.isdigit() else b""
-
-    def _read_body(self, data: bytes) -> None:
-        if self.is_complete:
-            return
-        try:
-            self._body.feed(data)
-        except InvalidResponseError:
-            self.is_complete = True
-        else:
-            self.is_complete = self._body.is_complete or self._body.read_bytes > KEPT_BYTES_MAX

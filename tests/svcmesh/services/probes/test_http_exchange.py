@@ -5,12 +5,15 @@ import gzip
 import pytest
 
 from svcmesh.services.probes.http import HttpProbe
+from svcmesh.services.probes.http_body import DECOMPRESSED_BYTES_MAX, READS_MAX, TAIL_BYTES_MAX
 from svcmesh.services.probes.http_exchange import BODY_SHARE, REDIRECTS_MAX
-from svcmesh.services.probes.http_reader import KEPT_BYTES_MAX, CheckResponse
+from svcmesh.services.probes.http_reader import CheckResponse
 from tests.svcmesh.services.probes.probing import http
 from tests.svcmesh.services.probes.scripted import CLOSE, TIMEOUT_S, play
 
 URL = "http://app.test/"
+MIB = 1024 * 1024
+CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
 START = b"HTTP/1.1 200 OK\r\n"
 
 
@@ -125,7 +128,13 @@ def test_referer_reveals_neither_credentials_nor_an_https_url(probe, referers):
 )
 def test_redirect_code_determines_the_method(method, code, repeated):
     outcome = play(HttpProbe(URL, method), redirect("/next", code), status(200))
-    assert (outcome.connections[-1].sent.split()[:2], outcome.took_s) == ([repeated, b"/next"], 0)
+    assert outcome.connections[-1].sent.split()[:2] == [repeated, b"/next"]
+
+
+@pytest.mark.parametrize(("end", "took_s"), [([CLOSE], 0), ([], TIMEOUT_S / 10)])
+def test_bodies_of_all_redirects_share_a_short_wait(end, took_s):
+    outcome = play(HttpProbe(URL), *[redirect("/") + end] * REDIRECTS_MAX, status(200))
+    assert (outcome.status, outcome.took_s) == ("passing", took_s)
 
 
 @pytest.mark.parametrize(
@@ -207,7 +216,9 @@ def test_retry_with_the_host_header_never_makes_the_result_worse(first, second, 
         pytest.param(
             [START, b"Transfer-Encoding: chunked\r\n\r\nbad\0"], "passing", 0, id="bad chunk"
         ),
-        pytest.param([START, b"\r\n", bytes(KEPT_BYTES_MAX)], "passing", 0, id="long body"),
+        pytest.param([START, b"\r\n", *[bytes(MIB)] * 65], "passing", 0, id="long body"),
+        pytest.param([START, b"\r\n", *[b"x"] * READS_MAX], "passing", 0, id="tiny writes"),
+        pytest.param([START, CHUNKED, b"1\r\nx\r\n" * (MIB // 4)], "passing", 0, id="tiny chunks"),
         pytest.param([START, b"\r\n", CLOSE], "passing", 0, id="closed in the body"),
         pytest.param([START, b"\r\n"], "passing", BODY_SHARE * TIMEOUT_S, id="endless body"),
         pytest.param([START], "critical", TIMEOUT_S, id="endless headers"),
@@ -229,5 +240,16 @@ def test_head_request_does_not_wait_for_a_body():
 def test_response_keeps_few_headers_and_a_limited_decompressed_body():
     response = CheckResponse(is_head=False)
     response.feed(START + b"Other: x\r\nContent-Encoding: GZIP\r\n\r\n")
-    response.feed(gzip.compress(bytes(2 * KEPT_BYTES_MAX)))
-    assert ([*response.fields], len(response.body)) == ([b"content-encoding"], KEPT_BYTES_MAX)
+    response.feed(gzip.compress(bytes(DECOMPRESSED_BYTES_MAX) + b"beyond the limit"))
+    response.feed(b"more")
+    assert ([*response.fields], response.body) == ([b"content-encoding"], bytes(TAIL_BYTES_MAX))
+    assert not response.is_complete
+
+
+@pytest.mark.parametrize(
+    ("encoding", "encode"), [("identity", bytes), ("gzip", gzip.compress), ("gzip", bytes)]
+)
+def test_large_body_is_read_to_its_end(encoding, encode):
+    raw = http("200 OK", encode(bytes(3 * MIB) + b"the end"), f"Content-Encoding: {encoding}")
+    outcome = play(HttpProbe(URL), [raw[at : at + 1000] for at in range(0, len(raw), 1000)])
+    assert (outcome.status, outcome.output[-7:], outcome.took_s) == ("passing", "the end", 0)
