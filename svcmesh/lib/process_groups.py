@@ -5,10 +5,18 @@ import signal
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 POLL_S: Final = 0.05
 STAT_BYTES_MAX: Final = 4096
+
+
+class _Process(NamedTuple):
+    pid: int
+    state: bytes
+    parent: int
+    group: int
+    session: int
 
 
 def stop_processes(target: int, *, grace_s: float) -> Iterator[float]:
@@ -29,6 +37,27 @@ def stop_processes(target: int, *, grace_s: float) -> Iterator[float]:
         _send(target, signal.SIGKILL)
 
 
+def kill_session(leader: int) -> None:
+    """Kill the processes in the session of `leader`, and all their descendants. Blocks.
+
+    `timeout` starts a new process group, and `su` a new session. Finding those needs Linux.
+    """
+    found: list[_Process] = []
+    children: dict[int, list[_Process]] = {}
+    for process in filter(None, map(_read_process, _pids())):
+        if process.session == leader:
+            found.append(process)
+        else:
+            children.setdefault(process.parent, []).append(process)
+    # The leader goes first, so that a shell does not continue with its next command.
+    _send(-leader, signal.SIGKILL)
+    while found:
+        process = found.pop()
+        # Its group includes the children that it has started since the search.
+        _send(-process.group, signal.SIGKILL)
+        found += children.pop(process.pid, ())
+
+
 def _send(target: int, number: int) -> bool:
     """Send a signal. Return False if `target` has no processes."""
     try:
@@ -47,9 +76,24 @@ def _is_running(target: int) -> bool:
 
 def _states(group: int) -> Iterator[bytes]:
     """Yield the state of each process in `group`, such as `Z` for a zombie. This needs Linux."""
+    for pid in _pids():
+        with suppress(OSError):
+            if os.getpgid(pid) == group and (process := _read_process(pid)):
+                yield process.state
+
+
+def _pids() -> list[int]:
+    """Return the IDs of all processes, or none without a `/proc` of this PID namespace."""
     with suppress(OSError):
-        for pid in filter(str.isdecimal, os.listdir("/proc")):
-            with suppress(OSError, IndexError):
-                if os.getpgid(int(pid)) == group:
-                    with open(f"/proc/{pid}/stat", "rb") as stat:
-                        yield stat.read(STAT_BYTES_MAX).rpartition(b")")[2].split()[0]
+        if os.readlink("/proc/self") == str(os.getpid()):
+            return [int(name) for name in os.listdir("/proc") if name.isdecimal()]
+    return []
+
+
+def _read_process(pid: int) -> _Process | None:
+    with suppress(OSError, ValueError), open(f"/proc/{pid}/stat", "rb") as stat:
+        state, parent, group, session = stat.read(STAT_BYTES_MAX).rpartition(b")")[2].split()[:4]
+        # An exiting process can report group 0 or -1, which mean something else to kill(2).
+        if int(group) > 0:
+            return _Process(pid, state, int(parent), int(group), int(session))
+    return None

@@ -8,7 +8,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from svcmesh.lib.golang.formats import join_host_port, os_reason
 from svcmesh.lib.loop.threads import in_thread
@@ -17,6 +17,7 @@ from svcmesh.services.probes.addresses import literal_addresses, parse_address
 from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.lookups import Lookups
 from svcmesh.services.probes.racing import connect_first, dial_error, socket_address
+from svcmesh.services.probes.unfinished import UnfinishedCommands
 
 P = TypeVar("P", bound=asyncio.BaseProtocol)
 
@@ -42,8 +43,7 @@ class Dialer:
     ) -> None:
         self.docker_socket = docker_socket
         """The configured path of Docker's socket, if any."""
-        self.commands: dict[asyncio.Task[Any], object] = {}
-        """Commands that still run in a container after their probe ended, and that probe."""
+        self.commands = UnfinishedCommands()
         self._lookups = Lookups()
         self._agent_tls = agent_tls
         self._contexts: dict[object, ssl.SSLContext] = {}

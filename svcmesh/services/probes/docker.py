@@ -31,16 +31,14 @@ class DockerProbe(Struct, frozen=True):
         from svcmesh.lib.loop.callbacks import retrieve_exception
 
         commands = context.dialer.commands
-        if earlier := [task for task, probe in commands.items() if probe == self]:
-            await asyncio.wait(earlier)
+        await commands.wait_for(self)
         command = asyncio.create_task(self._run(context))
         command.add_done_callback(retrieve_exception)
         try:
             return await asyncio.shield(command)
         finally:
             if not command.done():
-                commands[command] = self
-                command.add_done_callback(commands.pop)
+                commands.add(command, self)
 
     async def _run(self, context: ProbeContext) -> ProbeResult:
         from svcmesh.lib.loop.threads import import_in_thread

@@ -14,7 +14,11 @@ _NETWORK_MODULES: Final = (
     "svcmesh.services.probes.h2ping_exchange",
     "svcmesh.services.probes.http_exchange",
 )
-_COMMAND_MODULES: Final = ("shutil", "svcmesh.services.probes.docker_api")
+_COMMAND_MODULES: Final = (
+    "shutil",
+    "svcmesh.services.probes.docker_api",
+    "svcmesh.services.probes.script_process",
+)
 
 
 def preload_probes(*, runs_commands: bool) -> None:

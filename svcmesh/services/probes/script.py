@@ -1,4 +1,4 @@
-"""Script checks, which run a command in its own process group and kill it on timeout."""
+"""Script checks, which run a command and map its exit code to a status."""
 
 from functools import partial
 from typing import ClassVar, Final
@@ -28,25 +28,16 @@ class ScriptProbe(Struct, frozen=True):
     args: Texts = field(name="Args")
 
     async def probe(self, context: ProbeContext) -> ProbeResult:
-        """Run the command. On cancellation, kill its whole process group."""
-        from asyncio.subprocess import DEVNULL, PIPE, STDOUT
-
-        from svcmesh.lib.loop.children import managed_child, read_tail
         from svcmesh.lib.loop.threads import in_thread
+        from svcmesh.services.probes.script_process import run_script
 
-        tail = context.partial_output
         try:
-            async with managed_child(
-                self.args, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT
-            ) as process:
-                # Keep the end of the output, as Consul does.
-                total = await read_tail(process.stdout, tail, context.output_bytes_max)
-                code = await process.wait()
+            code, total = await run_script(self, context)
         except (OSError, ValueError) as error:
             raise ProbeError(with_sandbox_hint(_start_failure(self.args[0], error))) from error
         if code in _NOT_EXECUTED and await in_thread(partial(_has_crlf_shebang, self.args[0])):
             raise ProbeError(f"fork/exec {self.args[0]}: {CRLF_REASON}")
-        result = command_result(code, tail, total_bytes=total)
+        result = command_result(code, context.partial_output, total_bytes=total)
         return ProbeResult(result.status, with_sandbox_hint(result.output)) if code else result
 
     def problem(self) -> str:

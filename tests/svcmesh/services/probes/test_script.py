@@ -1,13 +1,23 @@
 """Script checks: exit codes, output and timeouts."""
 
+import asyncio
+import os
+import signal
+import sys
 from pathlib import Path
 
 import pytest
 
+from svcmesh.lib.loop.tasks import cancel_and_wait
+from svcmesh.services.checks.runner import run_probe
+from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.script import ScriptProbe
 from tests.interop.processes import wait_until
 from tests.pipes import LivenessPipe
 from tests.svcmesh.services.probes.probing import probe, run
+
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc, timeout and setsid")
 
 
 @pytest.mark.parametrize(
@@ -90,3 +100,55 @@ async def test_timed_out_script_keeps_the_end_of_its_output() -> None:
             break
     assert result.status == "critical"
     assert result.output.endswith("s) running check\n\nto db\n")
+
+
+async def run_shell(script, dialer, timeout_s=30):
+    check = CheckDefinition("c", "c", ScriptProbe(("/bin/sh", "-c", script)), timeout_s=timeout_s)
+    return await run_probe(check, dialer, output_bytes_max=4096)
+
+
+async def interrupt(script, dialer, pipe):
+    """Cancel a run, as its timeout would, once it has opened `pipe`."""
+    task = asyncio.create_task(run_shell(script, dialer))
+    await asyncio.to_thread(wait_until, lambda: pipe.is_held, what="the command runs")
+    await cancel_and_wait([task])
+
+
+@on_linux
+@pytest.mark.parametrize(
+    "wrapper", ["timeout 600 {}; :", "setsid timeout 600 {}; :", "(timeout 600 {} &); sleep 600"]
+)
+def test_commands_that_left_the_process_group_are_killed_too(tmp_path, monkeypatch, wrapper):
+    monkeypatch.chdir(tmp_path)
+    script = wrapper.format("sh -c 'sleep 600 >pipe' >/dev/null 2>&1")
+    with LivenessPipe(tmp_path / "pipe") as pipe:
+        run(interrupt(script, Dialer(), pipe))
+        wait_until(lambda: not pipe.is_held, what="the command is gone")
+
+
+@on_linux
+async def test_no_run_starts_while_a_leftover_process_holds_the_output(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    daemon = "(setsid sh -c 'echo $$ >pid; exec sleep 600' &); until [ -s pid ]; do :; done"
+    script, dialer = f"[ -e pid ] && exit; {daemon}; sleep 600 >pipe", Dialer()
+    with LivenessPipe(tmp_path / "pipe") as pipe:
+        await interrupt(script, dialer, pipe)
+    try:
+        blocked = await run_shell(script, dialer, timeout_s=0.1)
+        assert (await run_shell("true", dialer)).status == "passing"
+    finally:
+        os.kill(int((tmp_path / "pid").read_text()), signal.SIGKILL)
+    recovered = await run_shell(script, dialer)
+    assert blocked.status == "critical"
+    assert "earlier run could not be killed" in blocked.output
+    assert (recovered.status, recovered.output, dialer.commands) == ("passing", "", {})
+
+
+async def test_background_process_of_a_successful_run_survives(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    dialer = Dialer()
+    with LivenessPipe(tmp_path / "pipe") as pipe:
+        started = await run_shell("sleep 600 >pipe 2>&1 & echo $!", dialer)
+        await run_shell("sleep 600", dialer, timeout_s=0.1)
+        assert pipe.is_held
+        os.kill(int(started.output), signal.SIGKILL)
