@@ -3,6 +3,7 @@
 | input              | action                                                    |
 |--------------------|-----------------------------------------------------------|
 | `put`, `remove`    | add, replace or remove a check                            |
+| `rename`           | move checks to new IDs, with their state                  |
 | `handle_timer`     | start due probes, expire TTLs, publish deferred output    |
 | `handle_result`    | apply a probe's result, subject to the check's thresholds |
 | `report`, `follow` | set the state of a TTL check or of an alias check         |
@@ -25,6 +26,7 @@ from random import Random
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.golang.strings import valid_utf8
@@ -324,6 +326,25 @@ class CheckTable:
         if old is not None and old.run != check.run:
             # The result of a run of the old definition does not apply to the new one.
             self._cancel_run(old)
+        return self._drain_effects()
+
+    def rename(self, new_ids: Mapping[str, str], *, now: float) -> list[CheckEffect]:
+        """Move checks to new IDs, with their state and deadlines. The caller must publish them.
+
+        `new_ids` is keyed by the old IDs. Any other check that has one of the new IDs is removed.
+        """
+        moved = {new_id: self._checks.pop(old_id) for old_id, new_id in new_ids.items()}
+        for check_id, check in moved.items():
+            if check_id in self._checks:
+                self._cancel_run(self._checks[check_id])
+            if check.run:
+                # Its result would arrive under the old ID.
+                self._cancel_run(check)
+                check.run, check.run_at = 0, now
+            check.definition, check.heap_at = replace(check.definition, id=check_id), inf
+            self._checks[check_id] = check
+            self._arm(check)
+        self._untried = deque(new_ids.get(check_id, check_id) for check_id in self._untried)
         return self._drain_effects()
 
     def run_soon(self, check_id: str, *, is_unconfirmed: bool) -> None:
