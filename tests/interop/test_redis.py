@@ -1,8 +1,9 @@
-"""Follows the manual's recipe for a database's primary, with two Redis servers."""
+"""Follows the manual's recipes for a database's primary, with two Redis servers."""
 
+import signal
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
@@ -54,8 +55,24 @@ def start_redis(folder, address):
     )
 
 
-@pytest.fixture
-def hosts(tmp_path):
+def start_sentinel(folder, address):
+    config = folder / f"sentinel-{address}.conf"
+    config.write_text(
+        f"bind {address}\nsentinel announce-ip {address}\nsentinel monitor db {FIRST} 6379 2\n"
+        "sentinel down-after-milliseconds db 2000\nsentinel failover-timeout db 3000\n"
+    )
+    return Child(
+        ["redis-server", str(config), "--sentinel"], config.with_suffix(".log"), cwd=folder
+    )
+
+
+def wait_for_reply(expected, address, command):
+    args = ["redis-cli", "-h", address, *command.split()]
+    wait_until(lambda: expected in output(*args), what=f"{expected} on {address}", every_s=0.25)
+
+
+@contextmanager
+def cluster(tmp_path, recipe_text):
     """Yield the agent of a host without a database, and the Redis servers by address."""
     require_program("dig")
     with ExitStack() as stack:
@@ -66,10 +83,29 @@ def hosts(tmp_path):
         for name, address in ("db-1", FIRST), ("db-2", SECOND):
             servers[address] = start_redis(tmp_path, address)
             stack.enter_context(killed_on_exit(servers[address]))
-            config = recipe("enable_local_script_checks", address)
+            config = recipe(recipe_text, address)
             agent = Svcmesh(name, address, tmp_path, f"-retry-join={APP}", f"-hcl={config}")
             stack.enter_context(killed_on_exit(agent))
         yield app, servers
+
+
+@pytest.fixture
+def hosts(tmp_path):
+    with cluster(tmp_path, "grep -x slave") as started:
+        yield started
+
+
+@pytest.fixture
+def hosts_with_sentinels(tmp_path):
+    with cluster(tmp_path, "sentinel") as (app, servers), ExitStack() as stack:
+        wait_for_reply("connected", SECOND, "role")
+        sentinels = {}
+        for address in FIRST, SECOND, APP:
+            sentinels[address] = start_sentinel(tmp_path, address)
+            stack.enter_context(killed_on_exit(sentinels[address]))
+        for address in sentinels:
+            wait_for_reply("slaves=1,sentinels=3", address, "-p 26379 info sentinel")
+        yield app, servers, sentinels
 
 
 def catalog_problems(agent):
@@ -106,4 +142,35 @@ def test_primary_name_follows_a_switchover_and_its_outage_names_the_cause(hosts,
     explanation = svcmesh("why", "primary.db")
     assert explanation.startswith("primary.db.service.consul resolves to no instance")
     assert "db-2: db lost the tag primary" in explanation
-    assert "connection refused" in explanation
+    assert "Connection refused" in explanation
+
+
+def test_former_primary_never_gets_its_tag_back_after_a_failover(hosts_with_sentinels, tmp_path):
+    app, servers, sentinels = hosts_with_sentinels
+
+    def healthy():
+        return {one["Node"]["Address"] for one in app.http("/v1/health/service/db?passing")}
+
+    def promotions(node):
+        return (tmp_path / f"{node}.log").read_text().count('Tag "primary" is on')
+
+    wait_for_roles(primary=FIRST, replica=SECOND)
+    # The Sentinel on the same host misses the failover, as in a reboot.
+    crashed = servers[FIRST], sentinels[FIRST]
+    for child in crashed:
+        child.kill()
+    wait_for_roles(primary=SECOND, replica="")
+    before = promotions("db-1")
+    for child in crashed:
+        child.begin()
+    wait_for_roles(primary=SECOND, replica=FIRST)
+    assert promotions("db-1") == before
+
+    servers[SECOND].process.send_signal(signal.SIGSTOP)
+    wait_until(lambda: healthy() == {FIRST}, what="the hung primary is critical", within_s=15)
+    wait_for_roles(primary=FIRST, replica="")
+    assert promotions("db-1") > before
+    before = promotions("db-2")
+    servers[SECOND].process.send_signal(signal.SIGCONT)
+    wait_for_roles(primary=FIRST, replica=SECOND)
+    assert promotions("db-2") == before
