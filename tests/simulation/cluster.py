@@ -187,6 +187,15 @@ class Cluster:
     def lose_datagrams(self, share):
         network.udp_loss = share
 
+    def set_wan_round_trip(self, seconds):
+        """Set the round-trip time between the datacenters. `heal` does not change it."""
+        logger.info("the WAN's round trip takes %s s", seconds)
+        network.wan_delay_s = seconds / 2
+
+    def stall_wan(self, seconds):
+        """Hold back all packets between the datacenters, as in a latency spike."""
+        network.wan_stalled_until = self.now + seconds
+
     def heal(self):
         """Repair the network."""
         logger.info("heal the network")

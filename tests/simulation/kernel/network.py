@@ -79,6 +79,14 @@ class Network:
         """For a source and a destination name, the share of UDP and TCP packets that are lost."""
         self.udp_loss = 0.0
         """The share of datagrams between hosts that are lost."""
+        self.wan_delay_s = WAN_DELAY_S
+        """The delay between datacenters, in each direction."""
+        self.wan_stalled_until = 0.0
+        """Packets between datacenters are held back until this time."""
+        self.wan_mtu = None
+        """If set, larger packets between datacenters are dropped without an ICMP message."""
+        self.wan_rpc_bytes = 0
+        """The data that has crossed between datacenters on RPC connections."""
         self.in_flight_count = 0
         self.routed_count = 0
         """The packets that hosts have addressed to other hosts, including lost ones."""
@@ -134,10 +142,16 @@ class Network:
         target = self.hosts.get(ip)
         return bool(target and self.firewall.get((source.rule_name, target.rule_name)))
 
+    def fits(self, source, target, packet_bytes):
+        is_limited = self.wan_mtu and source.datacenter != target.datacenter
+        return not is_limited or packet_bytes <= self.wan_mtu
+
     def delay_s(self, source, target):
         if source is target:
             return LOOPBACK_DELAY_S
-        base_s = LAN_DELAY_S if source.datacenter == target.datacenter else WAN_DELAY_S
+        base_s = LAN_DELAY_S
+        if source.datacenter != target.datacenter:
+            base_s = self.wan_delay_s + max(0.0, self.wan_stalled_until - scheduler.now)
         return base_s + source.rng.random() * JITTER_S
 
     def send(self, arrives_at, address, deliver, *args):

@@ -17,6 +17,7 @@ from tests.simulation.kernel.scheduler import scheduler
 
 FIRST_FD = 1_000_000
 """Above the descriptors of all real files."""
+UDP_HEADER_BYTES, TCP_HEADER_BYTES, SEGMENT_BYTES = 28, 40, 1460
 QUEUED_DATAGRAMS_MAX = 256
 
 # Linux's constants and default settings.
@@ -165,7 +166,7 @@ class UdpSocket(Socket):
         return len(data)
 
     def _deliver(self, target, data, source, address):
-        if not target.is_up:
+        if not (target.is_up and network.fits(self.host, target, len(data) + UDP_HEADER_BYTES)):
             return
         if receiver := target.find_socket(SOCK_DGRAM, *address):
             if len(receiver.received) < QUEUED_DATAGRAMS_MAX:
@@ -339,6 +340,8 @@ class TcpSocket(Socket):
         if self._is_broken or self._boot_count != self.host.boot_count:
             return
         target, gets_reply = self._find_path()
+        if target and network.wan_mtu and not network.fits(self.host, target, self._packet_bytes()):
+            target = gets_reply = None
         if target:
             # Segments arrive in order, although their delays differ.
             at = max(self._last_arrival_at, scheduler.now + network.delay_s(self.host, target))
@@ -357,6 +360,13 @@ class TcpSocket(Socket):
             self._is_retransmitting = True
             timeout_s = (RETRANSMIT_S_MIN + self._rtt_s) * 2**self._retransmit_count
             scheduler.after(min(timeout_s, RETRANSMIT_S_MAX), self._transmit)
+
+    def _packet_bytes(self):
+        """Return the size of the largest packet that the unsent data needs."""
+        option = IPPROTO_TCP, socket.TCP_MAXSEG
+        limits = [end.options.get(option, SEGMENT_BYTES) for end in (self, self._peer)]
+        unsent_bytes = sum(len(one) for one in self._unsent if isinstance(one, bytes))
+        return min(unsent_bytes, *limits) + TCP_HEADER_BYTES
 
     def _fail_unless_acked(self, sent_bytes):
         if self.acked_bytes < sent_bytes:
@@ -379,6 +389,8 @@ class TcpSocket(Socket):
                 peer.is_at_end = True
             else:
                 peer.received.append(segment)
+                if self._server_port == 8300 and target.datacenter != self.host.datacenter:
+                    network.wan_rpc_bytes += len(segment)
         peer._notify()
 
     def _keep_alive(self, missed_count):
