@@ -80,9 +80,9 @@ class ReachabilityTester:
         sizes = sorted({*DATAGRAM_STEPS, self._datagram_bytes_max})
         (rtts, tcp), answered = await asyncio.gather(
             self._reach(name, to),
-            asyncio.gather(*(self._ping(name, to, datagram_bytes=size) for size in sizes)),
+            asyncio.gather(*(self._fits(name, to, size) for size in sizes)),
         )
-        fitting = [s for s, rtt_s in zip(sizes, answered, strict=True) if rtt_s is not None]
+        fitting = [size for size, fits in zip(sizes, answered, strict=True) if fits]
         found = [rtt_s for rtt_s in rtts if rtt_s is not None]
         tcp_rtt_s, tcp_error = tcp
         return Diagnosis(
@@ -106,6 +106,14 @@ class ReachabilityTester:
         # Ping sequentially so that the pings do not delay each other.
         rtts = [await self._ping(name, to) for _ in range(PINGS)]
         return rtts, await self._dial(name, to)
+
+    async def _fits(self, name: MemberName, to: Address, datagram_bytes: int) -> bool:
+        """Return whether a datagram of this size arrives. One that is lost shows no size limit."""
+        for count in range(1, PINGS + 1):
+            pings = (self._ping(name, to, datagram_bytes=datagram_bytes) for _ in range(count))
+            if any(rtt_s is not None for rtt_s in await asyncio.gather(*pings)):
+                return True
+        return False
 
     async def _ping(
         self, name: MemberName, to: Address, *, datagram_bytes: int = 0

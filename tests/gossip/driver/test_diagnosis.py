@@ -1,6 +1,7 @@
 """Reachability tests and tracking of peers' encryption keys, on real sockets."""
 
 import asyncio
+import itertools
 import socket
 from dataclasses import replace
 
@@ -49,6 +50,19 @@ async def test_member_without_udp_is_still_reachable_by_tcp() -> None:
             found = await a.gossip.diagnose(B)
         assert found.udp_rtt_s is None
         assert found.tcp_rtt_s is not None
+
+
+@pytest.mark.parametrize(("lost_count", "datagram_bytes"), [(1, 1400), (1000, 1200)])
+async def test_only_repeated_loss_shows_a_size_limit(lost_count, datagram_bytes, monkeypatch):
+    def send(to, bodies, **options):
+        if len(bodies[0]) < 1300 or next(large_count) >= lost_count:
+            really_send(to, bodies, **options)
+
+    async with started("a") as a, started("b") as b:
+        await a.gossip.join([b.where])
+        large_count, really_send = itertools.count(), a.gossip._packets.send
+        monkeypatch.setattr(a.gossip._packets, "send", send)
+        assert (await a.gossip.diagnose(B)).datagram_bytes == datagram_bytes
 
 
 async def test_diagnosing_an_unknown_member_raises() -> None:
