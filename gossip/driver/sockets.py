@@ -91,6 +91,13 @@ def prepare_stream_socket(sock: socket.socket) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
+def limit_segments(sock: socket.socket, segment_bytes: int) -> None:
+    """Limit the TCP segment size of both ends, if the system allows it. Call before connecting."""
+    if segment_bytes and (option := getattr(socket, "TCP_MAXSEG", None)) is not None:
+        with suppress(OSError):
+            sock.setsockopt(socket.IPPROTO_TCP, option, segment_bytes)
+
+
 def listen(bind: Address, family: AddressFamily) -> tuple[socket.socket, socket.socket, int]:
     """Bind TCP and UDP on one port, and return the TCP listener, UDP socket and port.
 

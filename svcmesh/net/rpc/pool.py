@@ -11,6 +11,7 @@ from math import inf
 from typing import Any, Final
 
 from dnsserver.system import set_no_delay
+from gossip.driver.sockets import limit_segments
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.callbacks import Done, retrieve_exception
@@ -28,7 +29,7 @@ from svcmesh.net.rpc.security import (
     dns_names,
     verified_chain,
 )
-from svcmesh.net.rpc.sockets import keep_alive
+from svcmesh.net.rpc.sockets import WAN_SEGMENT_BYTES, keep_alive
 from svcmesh.net.rpc.throttled_log import ThrottledLog
 from svcmesh.net.rpc.watchdog import Watchdog
 from svcmesh.net.tls.mesh_ca import is_from_mesh_ca
@@ -383,7 +384,9 @@ class RpcPool:
         # Any: `create_connection` takes either a socket, or a host and a port.
         target: dict[str, Any] = {"host": host, "port": port}
         if policy.is_enrollment:
-            target = {"sock": await _begin_enrollment(to)}
+            target = {"sock": await _connect_socket(to, preface=bytes([ENROLLMENT]))}
+        elif datacenter != policy.datacenter.lower():
+            target = {"sock": await _connect_socket(to, segment_bytes=WAN_SEGMENT_BYTES)}
 
         is_reached = False
 
@@ -483,15 +486,19 @@ def _decode_response(request: Rpc[Any], done: Done, outcome: Body) -> None:
     done(outcome)
 
 
-async def _begin_enrollment(to: Address) -> socket.socket:
-    """Connect to a server, and send the byte that announces an `auto_encrypt` enrollment."""
+async def _connect_socket(
+    to: Address, *, preface: bytes = b"", segment_bytes: int = 0
+) -> socket.socket:
+    """Connect to a server, with a limit on the segment size, and send `preface` ahead of TLS."""
     loop = asyncio.get_running_loop()
     sock = socket.socket(socket.AF_INET6 if ":" in to[0] else socket.AF_INET)
     try:
         sock.setblocking(False)
         set_no_delay(sock)
+        limit_segments(sock, segment_bytes)
         await loop.sock_connect(sock, to)
-        await loop.sock_sendall(sock, bytes([ENROLLMENT]))
+        if preface:
+            await loop.sock_sendall(sock, preface)
     except BaseException:
         sock.close()
         raise

@@ -1,8 +1,9 @@
-"""docs/discovery/datacenters.md: a firewall lets only one local server reach another datacenter."""
+"""docs/discovery/datacenters.md: firewalls and tunnels between datacenters."""
 
 import pytest
 
 from tests.simulation.cluster import RPC
+from tests.simulation.kernel.network import network
 
 
 @pytest.mark.slow
@@ -40,3 +41,20 @@ def test_server_without_wan_gossip_reads_through_another_server(cluster):
     t1.kill()
     cluster.advance(5)
     assert s2.dns("db.service.dc2") == s1.dns("db.service.dc2") == ("SERVFAIL", [])
+
+
+@pytest.mark.slow
+def test_tunnel_that_drops_large_packets_works_or_doctor_names_its_mtu(cluster):
+    network.wan_mtu = 1228
+    s1, *_, t1 = cluster.start("s1 s2 s3 t1", secure=True)
+    t1.put("kv/large", list(range(5000)))
+    cluster.advance(15)
+    assert (len(s1.get("kv/large?raw&dc=dc2")), s1.doctor()) == (5000, [])
+
+    network.wan_mtu = 1227
+    s1.begin("GET", "kv/large?raw&dc=dc2")
+    cluster.advance(30)
+    assert "Raise the path's MTU to 1280" in str(s1.doctor())
+
+    network.wan_mtu = None
+    cluster.wait_until(lambda: not s1.doctor())

@@ -149,12 +149,14 @@ class Network:
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.hosts: dict[Address, Host] = {}
         patch.setattr(asyncio.get_running_loop(), "create_connection", self._connect)
+        patch.setattr("svcmesh.net.rpc.pool._connect_socket", self._address_as_socket)
         patch.setattr(sockets, "send_state", Socket.send_state)
 
-    async def _connect(
-        self, factory: Callable[[], Connection], *, host: str, port: int, **_: object
-    ) -> tuple[Socket, Connection]:
-        target = self.hosts[host, port]
+    async def _address_as_socket(self, to: Address, **_: object) -> Address:
+        return to
+
+    async def _connect(self, factory: Callable[[], Connection], **to) -> tuple[Socket, Connection]:
+        target = self.hosts[to.get("sock") or (to["host"], to["port"])]
         while asyncio.get_running_loop().time() < target.wire.down_until:  # noqa: ASYNC110
             await asyncio.sleep(1.0)
         await asyncio.sleep(target.wire.round_trip_s)
