@@ -4,7 +4,7 @@ A client agent sends it to a local server, and a server sends it to a remote one
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final
 from zlib import crc32
@@ -15,8 +15,6 @@ from svcmesh.cluster.wan.topology import SERVERS_MAX, DcServer, Topology
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.net.rpc import Address
 
-WARM_SERVERS: Final = 2
-"""The number of servers per remote datacenter to connect to in advance."""
 NO_PATH_S: Final = 60.0
 """How long a local server is tried last for a datacenter that it could not reach."""
 
@@ -84,21 +82,10 @@ class Router:
         """Return those results of `next_hops` that WAN gossip has declared failed."""
         return [to for to in hops if to in self._listed and not self._listed[to].is_alive]
 
-    def nearest(
-        self, down: Callable[[Sequence[ServerAddress]], Collection[ServerAddress]]
-    ) -> Sequence[ServerAddress]:
-        """Return the remote servers to connect to in advance, or none on a client agent.
-
-        These are the nearest of each datacenter, or all if the nearest are `down`. A server thus
-        knows before a request arrives whether it has a path.
-        """
-        found: list[ServerAddress] = []
-        for datacenter in () if self._topology is None else self._topology.datacenters():
-            if datacenter.lower() != self._datacenter:
-                hops = self.next_hops(datacenter)
-                nearest = hops[:WARM_SERVERS]
-                found += hops if len(down(nearest)) == WARM_SERVERS else nearest
-        return found
+    def remote_servers(self) -> dict[str, Sequence[ServerAddress]]:
+        """Return `next_hops` for each remote datacenter, or nothing on a client agent."""
+        names = () if self._topology is None else map(str.lower, self._topology.datacenters())
+        return {name: self.next_hops(name) for name in names if name != self._datacenter}
 
     def distance_s(self, to: ServerAddress) -> float:
         """Return gossip's estimate of the round-trip time to a server; infinite if it has none."""

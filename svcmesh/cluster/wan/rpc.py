@@ -23,10 +23,11 @@ from typing import Final, Protocol
 
 from svcmesh.cluster.wan.errors import NoPathError, NoServersError, UnreachableError
 from svcmesh.cluster.wan.keepalive import KeepaliveMonitor
-from svcmesh.cluster.wan.messages import NOT_DONE, GetLink, Link, Request, from_rpc
+from svcmesh.cluster.wan.messages import NOT_DONE, AwaitSilence, GetLink, Link, Request, from_rpc
 from svcmesh.cluster.wan.read_order import Attempt, ReadOrder
 from svcmesh.cluster.wan.routing import Router
 from svcmesh.cluster.wan.server_failures import ServerAddress
+from svcmesh.cluster.wan.silence import AskServer, SilenceWatch
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, Topology
 from svcmesh.cluster.wan.writes import Writer, new_request_id
 from svcmesh.errors import SvcmeshError
@@ -82,6 +83,9 @@ class Calls(Protocol):
     def round_trip_s(self, datacenter: str) -> float:
         """Return the round-trip time to a datacenter, or 0 if it is not known."""
 
+    def is_silent(self, datacenter: str) -> bool:
+        """Return whether no local server hears from a datacenter; see `DatacenterRpc.is_silent`."""
+
 
 class DatacenterRpc:
     """The client for RPCs to remote datacenters. Every agent has one.
@@ -134,6 +138,9 @@ class DatacenterRpc:
         self._reported: BoundedDict[str, tuple[float, float]] = BoundedDict(DATACENTERS_MAX)
         """On client agents: each datacenter's time of the last query, and round-trip time."""
         self._link_queries: SharedTasks[str, Link] = SharedTasks()
+        self._silence = SilenceWatch(self._silence_sources)
+        self.read_shared: Callable[[Request, float], Awaitable[object]] = self.read
+        """Sends this agent's reads and those that it forwards. A server puts a cache here."""
 
     async def call(
         self,
@@ -176,6 +183,7 @@ class DatacenterRpc:
             await self._keepalive.run()
         finally:
             await cancel_and_wait(self._link_queries.values())
+            await self._silence.close()
 
     # -- measurements ---------------------------------------------------------------------------
 
@@ -220,6 +228,47 @@ class DatacenterRpc:
         self._reported[datacenter.lower()] = (self._loop.time(), round_trip_s)
         return Link(round_trip_s, min(near.idle_s, far.idle_s))
 
+    # -- silence --------------------------------------------------------------------------------
+
+    def is_silent(self, datacenter: str) -> bool:
+        """Return whether no local server has heard from a datacenter for a few seconds.
+
+        The first call only starts to watch the datacenter, and returns False.
+        """
+        return self._silence.is_silent(datacenter.lower())
+
+    def is_path_silent(self, datacenter: str) -> bool:
+        """Return whether this server itself has not heard from a datacenter for a few seconds."""
+        path = self._keepalive.paths.get(datacenter.lower())
+        return path is not None and path.is_silent
+
+    async def is_path_silent_within(self, datacenter: str, wait_s: float) -> bool | None:
+        """Wait for `is_path_silent`. Return None if this server does not ping the datacenter."""
+        path = self._keepalive.paths.get(datacenter.lower())
+        return None if path is None else await path.is_silent_within(wait_s)
+
+    def _silence_sources(self, datacenter: str) -> list[AskServer]:
+        if not self._router.is_client:
+            others = [] if self._detour is None else self._detour._silence_sources(datacenter)
+            return [partial(self.is_path_silent_within, datacenter), *others]
+        hops = self._known_hops(datacenter) or self._router.lost_hops()
+        down = self._keepalive.down(hops)
+        return [partial(self._await_silence, to, datacenter) for to in hops if to not in down]
+
+    async def _await_silence(
+        self, to: ServerAddress, datacenter: str, wait_s: float
+    ) -> bool | None:
+        # Only a server that holds the blocking query needs to be pinged.
+        send = self._keepalive.use if wait_s else self._keepalive.call
+        try:
+            return await send(to, AwaitSilence(datacenter, wait_s), timeout_s=wait_s + SLOW_S)
+        except RpcError:
+            # The server is overloaded or runs 1.7.0. It may be the only one that has a path.
+            await asyncio.sleep(wait_s)
+            return False
+        except SvcmeshError:
+            return None
+
     # -- reading --------------------------------------------------------------------------------
 
     async def _read_with_detour(self, request: Request, ends_at: float) -> object:
@@ -227,7 +276,7 @@ class DatacenterRpc:
             with suppress(NoServersError):
                 return await self._detour.read(request, ends_at)
         try:
-            return await self.read(request, ends_at)
+            return await self.read_shared(request, ends_at)
         except UnreachableError:
             if self._detour is not None and self._loop.time() < ends_at:
                 with suppress(NoPathError, UnreachableError):

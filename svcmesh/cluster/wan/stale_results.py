@@ -4,6 +4,8 @@ from typing import Final
 
 RESPONSE_S: Final = 0.5
 """The time allowed for a remote server to compute and send a response."""
+SERVFAIL_AFTER_S: Final = 4.0
+"""How long a DNS query without a stale result waits. Resolvers usually give up after 5 seconds."""
 
 
 def stale_after_s(round_trip_s: float) -> float:

@@ -155,3 +155,8 @@ class CoexistenceCalls:
         """Return the round-trip time to a datacenter, or 0 if it is unknown or Consul serves it."""
         is_consul = self._reads.uses_consul(datacenter.lower())
         return 0.0 if is_consul else self._remote.round_trip_s(datacenter)
+
+    def is_silent(self, datacenter: str) -> bool:
+        """Return whether a datacenter is silent. That is not known if Consul serves it."""
+        is_consul = self._reads.uses_consul(datacenter.lower())
+        return not is_consul and self._remote.is_silent(datacenter)

@@ -58,6 +58,7 @@ ADDED_AFTER_1_0 = {
     "dc.link",
     "dc.outcome",
     "dc.route",
+    "dc.silence",
     "dc.write",
     "enrollment.has-token",
     "enrollment.hello",
@@ -188,6 +189,7 @@ OPEN_TO_ALL = [
     ListPlaces(),
     wan.Ping(),
     wan.GetLink("dc2"),
+    wan.AwaitSilence("dc2", 0.0),
     wan.GetRoute("dc2"),
 ]
 

@@ -29,7 +29,8 @@ from tests.svcmesh.dns.test_startup import virtual_time
 
 
 def monitor_of(pool, *, nearest=(), distance_s=inf):
-    router = SimpleNamespace(nearest=lambda _: nearest, distance_s=lambda _: distance_s)
+    remote = {"dc2": nearest} if nearest else {}
+    router = SimpleNamespace(remote_servers=lambda: remote, distance_s=lambda _: distance_s)
     monitor = KeepaliveMonitor(pool, router, Counter())
     monitor.task = asyncio.create_task(monitor.run())
     return monitor
@@ -151,4 +152,24 @@ async def test_response_to_a_request_ends_a_failure():
 async def test_pings_are_more_frequent_only_while_a_failure_is_recent():
     monitor_of(pool := ScriptedPool(), nearest=[REMOTE]).note_down(LOCAL)
     await asyncio.sleep(2 * DOWN_S)
-    assert (pool.pings[1], pool.pings[-1] - pool.pings[-2]) == (PING_DOWN_S, PING_S)
+    assert (pool.pings[1], pool.pings[-1] - pool.pings[-2]) == (PING_DOWN_S, PING_S / 2)
+
+
+@virtual_time
+async def test_two_servers_of_a_responsive_datacenter_are_pinged_in_turn():
+    pool = ScriptedPool()
+    pool.received_bytes = lambda *_: len(pool.pings)
+    monitor_of(pool, nearest=[ServerAddress((host, 8300), "dc2") for host in "xyz"])
+    await asyncio.sleep(4.5)
+    assert pool.pings == [0, 0, 1, 2, 3, 4]
+
+
+@virtual_time
+@pytest.mark.parametrize(("down_count", "pinged_count"), [(1, 2), (2, 5)])
+async def test_farther_servers_are_pinged_only_if_the_nearest_are_down(down_count, pinged_count):
+    servers = [ServerAddress(("x", port), "dc2") for port in range(5)]
+    monitor = monitor_of(pool := ScriptedPool(), nearest=servers)
+    for to in servers[:down_count]:
+        monitor.note_down(to)
+    await asyncio.sleep(0.1)
+    assert len(pool.pings) == pinged_count

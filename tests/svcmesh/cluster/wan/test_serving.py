@@ -43,7 +43,7 @@ class Server:
             self, RawMethods(methods), lambda: self.sees_majority, lambda: self.is_retired
         )
 
-    async def read(self, request: Request, ends_at: float) -> object:
+    async def read_shared(self, request: Request, ends_at: float) -> object:
         return SimpleNamespace(waits_s=request.waits_s, ends_at=ends_at)
 
     async def handle(self, message, timeout_s: float = 1.0):

@@ -1,0 +1,84 @@
+"""When an agent takes a remote datacenter for silent, in virtual time."""
+
+import asyncio
+
+import pytest
+
+from svcmesh.cluster.wan.silence import IN_USE_S
+from svcmesh.net.rpc import ErrorCode, RpcError
+from tests.svcmesh.cluster.wan.virtual_datacenters import run
+from tests.svcmesh.net.rpc.virtual_network import Wire
+
+
+async def states(world, seconds, agent="client"):
+    """Return the results of `is_silent` during some seconds."""
+    return {
+        await asyncio.sleep(0.1, world.agents[agent].is_silent("DC2"))
+        for _ in range(int(seconds * 10))
+    }
+
+
+@pytest.mark.parametrize("agent", ["client", "a"])
+def test_datacenter_is_silent_while_all_its_servers_hang(agent):
+    async def scenario(world):
+        for _ in range(2):
+            world.host("x").is_hung = True
+            assert await states(world, 10, agent) == {False}
+            world.host("y").is_hung = True
+            await asyncio.sleep(3.6)
+            assert await states(world, 10, agent) == {True}
+            assert world.agents["a"].is_path_silent("DC2")
+            world.host("y").resume()
+            await asyncio.sleep(2)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("is_upload", [False, True])
+@pytest.mark.parametrize("starts_at", [5, 5.7])
+def test_large_transfer_on_a_thin_link_is_no_silence(is_upload, starts_at):
+    async def scenario(world):
+        await states(world, starts_at)
+        size = 1_000_000
+        transfer = world.write("client", bytes(size)) if is_upload else world.read("client", size)
+        seen, _ = await asyncio.gather(states(world, 15), transfer)
+        assert seen == {False}
+
+    run(scenario, Wire(0.3, bytes_per_s=100_000))
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_dead_local_server_is_ignored_but_an_old_one_may_have_a_path(is_old):
+    async def unknown_method(*_):
+        raise RpcError(ErrorCode.UNKNOWN_METHOD, "dc.silence")
+
+    async def scenario(world):
+        world.host("b").kill()
+        if is_old:
+            world.start("b", silence=unknown_method)
+        await states(world, 5)
+        world.cut_wan(60)
+        await asyncio.sleep(4)
+        assert await states(world, 5) == {not is_old}
+
+    run(scenario)
+
+
+def test_loss_of_all_local_servers_is_no_silence():
+    async def scenario(world):
+        await states(world, 5)
+        for name in "ab":
+            world.host(name).kill()
+        assert await states(world, 5) == {False}
+
+    run(scenario)
+
+
+def test_agent_forgets_a_datacenter_that_it_no_longer_uses():
+    async def scenario(world):
+        world.cut_wan(600)
+        assert True in await states(world, 5)
+        await asyncio.sleep(IN_USE_S + 2)
+        assert not world.client.is_silent("dc2")
+
+    run(scenario)
