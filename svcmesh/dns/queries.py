@@ -4,7 +4,8 @@ Queries without `Near` use pools that track the catalog, so they cost no more th
 For queries with `Near`, the order is recomputed when coordinates or instances change.
 """
 
-from collections.abc import Callable, Generator
+import asyncio
+from collections.abc import Awaitable, Callable, Generator
 from functools import lru_cache
 from random import Random
 from typing import Final
@@ -21,6 +22,7 @@ from dnsserver.pool import ServicePool
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.view.topics import COORDINATES
 from svcmesh.cluster.wan.errors import NoPathError
+from svcmesh.cluster.wan.stale_results import SERVFAIL_AFTER_S
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import parse_duration
 from svcmesh.lib.loop.bounded_dict import BoundedDict
@@ -218,16 +220,20 @@ class QueryNames:
     async def _result_with_query_token(self, name: str, client: str) -> QueryResult:
         self._use_default_token()
         source = QuerySource(address=client, stale_s_max=self._requester().stale_s_max)
-        return await self._queries.execute(name, source)
+        return await _in_time(self._queries.execute(name, source))
 
     async def _failover_result(self, query: QueryRecord) -> QueryResult:
         self._use_default_token()
-        return await self._failover.execute(query, limit=INSTANCES_MAX, requester=self._requester())
+        return await _in_time(
+            self._failover.execute(query, limit=INSTANCES_MAX, requester=self._requester())
+        )
 
     async def _named_result(self, datacenter: str, name: str, client: str) -> QueryResult:
         self._use_default_token()
-        return await self._failover.execute_named(
-            datacenter, name, client=client, requester=self._requester()
+        return await _in_time(
+            self._failover.execute_named(
+                datacenter, name, client=client, requester=self._requester()
+            )
         )
 
     def _use_default_token(self) -> None:
@@ -251,6 +257,15 @@ class QueryNames:
 
     def _empty_answer(self) -> QueryAnswer:
         return QueryAnswer("", ServicePool(self._rng), self._datacenter, is_kept=False)
+
+
+async def _in_time(execution: Awaitable[QueryResult]) -> QueryResult:
+    """Return a query's result, or raise `QueryUnavailableError` before a resolver would give up."""
+    try:
+        async with asyncio.timeout(SERVFAIL_AFTER_S):
+            return await execution
+    except TimeoutError:
+        raise QueryUnavailableError(f"no response within {SERVFAIL_AFTER_S:g} seconds") from None
 
 
 def ttl_s(given: str) -> int | None:

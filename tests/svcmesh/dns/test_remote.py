@@ -23,7 +23,7 @@ from svcmesh.catalog.replica.changes import NodeBound, OwnNode, RecordChanged
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
-from svcmesh.dns import remote, remote_codec
+from svcmesh.dns import remote, remote_cache, remote_codec
 from svcmesh.dns.remote import RemoteNames
 from svcmesh.dns.remote_codec import LookupNode, LookupService
 from svcmesh.errors import DecodeError
@@ -67,6 +67,9 @@ class RemoteDatacenter:
 
     def round_trip_s(self, datacenter: str) -> float:
         return self.delay_s
+
+    def is_silent(self, datacenter: str) -> bool:
+        return False
 
     @on_the_wire
     async def call(
@@ -157,7 +160,7 @@ def test_service_is_fetched_once_and_then_cached() -> None:
         assert first == second == [BLUE]
         assert cached_count(names) == 1
         fetches = [body for _, body in there.calls if body[3] == 0.0]
-        assert fetches == [["web", None, "", 0.0, False]]
+        assert fetches == [["web", None, "", 0.0, False, "", 60.0]]
 
     run(scenario)
 
@@ -265,7 +268,7 @@ def test_unknown_and_unreachable_datacenters_are_distinguished() -> None:
 def test_watched_name_is_served_stale_while_datacenter_is_unreachable(
     failure: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(remote, "RETRY_S", 0.01)
+    monkeypatch.setattr(remote_cache, "RETRY_S", 0.01)
 
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
@@ -285,7 +288,7 @@ def test_watched_name_is_served_stale_while_datacenter_is_unreachable(
 def test_stale_result_expires_after_max_stale(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(remote, "RETRY_S", 0.01)
+    monkeypatch.setattr(remote_cache, "RETRY_S", 0.01)
 
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
@@ -320,7 +323,7 @@ def test_removed_datacenter_evicts_its_names() -> None:
 
 
 def test_watch_of_an_unused_name_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(remote, "WATCH_WAIT_S", 0.01)
+    monkeypatch.setattr(remote_cache, "WATCH_WAIT_S", 0.01)
 
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         await web(names)
@@ -358,8 +361,8 @@ def test_fetches_for_unresponsive_datacenter_are_bounded(monkeypatch: pytest.Mon
 
 
 def test_cache_and_watch_counts_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(remote, "CACHED_MAX", 4)
-    monkeypatch.setattr(remote, "WATCHED_MAX", 2)
+    monkeypatch.setattr(remote_cache, "CACHED_MAX", 4)
+    monkeypatch.setattr(remote_cache, "WATCHED_MAX", 2)
 
     async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
         for number in range(10):

@@ -8,7 +8,7 @@ import pytest
 
 from dnsserver import PendingLookup
 from svcmesh.cluster.wan.errors import UnreachableError
-from svcmesh.dns import remote
+from svcmesh.dns import remote, remote_cache
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.routing.remote import RemoteName
 from tests.builders import new_remote_names
@@ -52,7 +52,7 @@ async def test_agent_without_a_dns_token_sends_the_anonymous_token():
         sent.append(TOKEN.get())
         raise UnreachableError
 
-    sent, there = [], Mock(call=AsyncMock(side_effect=call))
+    sent, there = [], Mock(call=AsyncMock(side_effect=call), round_trip_s=lambda _: 0)
     names = new_remote_names(there, only_passing=False, max_stale_s=0, rng=Random(1), token=str)
     await names.node("dc2", "n1").fetch()
     assert sent == [ANONYMOUS]
@@ -65,13 +65,13 @@ async def test_routing_learns_of_an_outage_while_plain_lookups_get_the_last_resu
 ):
     world = World()
     if limit:
-        monkeypatch.setattr(remote, "WATCHED_MAX", 0)
+        monkeypatch.setattr(remote_cache, "WATCHED_MAX", 0)
     assert world.names.last_known(WEB) is None
     for _ in range(2):
         assert len(await live_result(world)) == 1
         await asyncio.sleep(remote.FRESH_S)
     await world.fail()
-    if limit:
+    if limit == "FETCHING_MAX":
         monkeypatch.setattr(remote, limit, 0)
     for _ in range(2):
         assert (await live_result(world), await world.count()) == (UNREACHABLE, 1)
@@ -80,10 +80,10 @@ async def test_routing_learns_of_an_outage_while_plain_lookups_get_the_last_resu
 
 @in_virtual_time
 async def test_watched_name_is_not_served_past_max_stale_between_two_retries():
-    world = World(max_stale_s=remote.RETRY_S / 4)
+    world = World(max_stale_s=remote_cache.RETRY_S / 4)
     await world.count()
     await world.fail()
-    await asyncio.sleep(remote.RETRY_S / 2)
+    await asyncio.sleep(remote_cache.RETRY_S / 2)
     assert await world.count() is UNREACHABLE
 
 
@@ -92,7 +92,7 @@ async def test_watched_name_is_not_served_past_max_stale_between_two_retries():
 async def test_lookup_waits_for_a_slow_fetch_only_if_the_last_result_is_too_old(
     max_stale_s, count, monkeypatch
 ):
-    monkeypatch.setattr(remote, "WATCHED_MAX", 0)
+    monkeypatch.setattr(remote_cache, "WATCHED_MAX", 0)
     world = World(max_stale_s)
     await world.count()
     await asyncio.sleep(3)
@@ -107,7 +107,7 @@ async def test_unchanged_name_is_live_again_at_the_first_retry_after_an_outage()
     await world.count()
     await world.fail()
     world.there.failure = None
-    await asyncio.sleep(remote.RETRY_S)
+    await asyncio.sleep(remote_cache.RETRY_S)
     assert len(await live_result(world)) == 1
 
 
@@ -115,16 +115,16 @@ async def test_unchanged_name_is_live_again_at_the_first_retry_after_an_outage()
 async def test_name_whose_watch_has_ended_is_fetched_again_and_finally_dropped():
     world = World()
     await world.count()
-    await asyncio.sleep(4 * remote.WATCH_WAIT_S)
+    await asyncio.sleep(4 * remote_cache.WATCH_WAIT_S)
     world.add("web")
     assert await world.count() == 2
-    await asyncio.sleep(4 * remote.WATCH_WAIT_S + 600)
+    await asyncio.sleep(4 * remote_cache.WATCH_WAIT_S + 600)
     assert world.names.counters()["kept"] == 0
 
 
 @in_virtual_time
 async def test_watches_are_limited_and_end_with_their_cache_entries(monkeypatch):
-    monkeypatch.setattr(remote, "WATCHED_MAX", 2)
+    monkeypatch.setattr(remote_cache, "WATCHED_MAX", 2)
     world = World()
 
     async def watches_after_looking_up(names: str) -> int:
@@ -145,13 +145,13 @@ async def test_watches_are_limited_and_end_with_their_cache_entries(monkeypatch)
 @in_virtual_time
 @pytest.mark.parametrize("watched_max", [0, 64])
 async def test_instance_limit_counts_each_name_once_and_spares_the_last(watched_max, monkeypatch):
-    monkeypatch.setattr(remote, "WATCHED_MAX", watched_max)
-    monkeypatch.setattr(remote, "INSTANCES_MAX", 3)
+    monkeypatch.setattr(remote_cache, "WATCHED_MAX", watched_max)
+    monkeypatch.setattr(remote_cache, "INSTANCES_MAX", 3)
     world = World()
     world.add("db", 2)
     for _ in range(3):
         assert (await world.count("db"), await world.count()) == (2, 1)
-        await asyncio.sleep(remote.WATCH_WAIT_S + 1)
+        await asyncio.sleep(remote_cache.WATCH_WAIT_S + 1)
         assert world.names.counters()["kept"] == 2
     world.add("large", 4)
     await world.count("large")

@@ -14,7 +14,7 @@ from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Kind, ServiceRecord
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
-from svcmesh.dns import remote
+from svcmesh.dns import remote, remote_cache
 from svcmesh.dns.server import DnsRuntime
 from tests import virtual
 from tests.builders import new_remote_dns_endpoint, new_remote_names
@@ -55,7 +55,7 @@ class World:
 
 @pytest.fixture
 def unwatched(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(remote, "WATCHED_MAX", 0)
+    monkeypatch.setattr(remote_cache, "WATCHED_MAX", 0)
 
 
 @pytest.mark.slow
@@ -151,7 +151,7 @@ def test_distant_datacenter_gives_a_current_result_after_two_seconds() -> None:
 def test_removed_name_does_not_return_in_an_outage(
     removed: str, watched_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(remote, "WATCHED_MAX", watched_max)
+    monkeypatch.setattr(remote_cache, "WATCHED_MAX", watched_max)
 
     async def scenario() -> None:
         world = World()
@@ -173,7 +173,7 @@ def test_removed_name_does_not_return_in_an_outage(
 def test_growth_of_a_watched_service_respects_the_instance_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(remote, "INSTANCES_MAX", 5)
+    monkeypatch.setattr(remote_cache, "INSTANCES_MAX", 5)
 
     async def scenario() -> None:
         world = World()
@@ -253,7 +253,7 @@ def test_name_in_use_stays_watched_and_is_stale_for_max_stale_from_the_failure()
 
 
 def test_least_recently_queried_name_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(remote, "CACHED_MAX", 2)
+    monkeypatch.setattr(remote_cache, "CACHED_MAX", 2)
 
     async def scenario() -> None:
         world = World()

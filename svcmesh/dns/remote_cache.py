@@ -1,0 +1,248 @@
+"""The last results of names in other datacenters, and the watches that keep them up to date.
+
+A name that has instances is *watched* once it is loaded: a blocking query waits for changes, so its
+result lags only by the network delay. The watch stops when the name is no longer used. An empty
+result is never kept.
+
+Every agent has such a cache for its own lookups (`remote.py`). Its requests go to a local server,
+which serves them from a larger one (`shared_watches.py`).
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Hashable
+from math import inf
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from msgspec import Struct, field
+
+from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.dns.remote_codec import Found, Lookup, count_of, digest_of
+from svcmesh.errors import DecodeError
+from svcmesh.lib.loop.tasks import cancel_and_wait
+from svcmesh.net.rpc import RpcError
+
+R = TypeVar("R")
+
+FETCH_S: Final = 3.0
+"""Timeout of a request, in addition to its wait time and the time that the network needs."""
+FRESH_S: Final = 2.0
+"""How long the result for an unwatched name is served without fetching it again."""
+WATCH_WAIT_S: Final = 30.0
+"""Wait time of one blocking query. A watch ends if its name is not used for twice as long."""
+RETRY_S: Final = 2.0
+"""Retry interval while a remote datacenter is unreachable."""
+
+WATCHED_MAX: Final = 64
+"""Maximum watches of an agent. A shared cache watches all its names."""
+CACHED_MAX: Final = 1024
+INSTANCES_MAX: Final = 65_536
+"""Maximum total instances across all cached names."""
+
+FAILURES: Final = (NoPathError, UnreachableError, RpcError, DecodeError)
+
+
+class NameKey(NamedTuple):
+    """Identifies the lookups that share a result. The datacenter, name and tag are lowercase."""
+
+    datacenter: str
+    lookup: type[Lookup]
+    name: str
+    tag: str | None
+    token: str
+    """The ACL token for the lookup. Empty means the agent's token for DNS."""
+    permissions: Hashable
+    """The `permissions_key` of `token`, if it is not empty."""
+    prefers_wan: bool
+    generation: int = 0
+    """Changes when the cache is cleared, so that fetches in flight are not used afterwards."""
+
+    def request(self, version: str, digest: str, wait_s: float, stale_s_max: float = 0.0) -> Lookup:
+        return self.lookup(
+            self.name, self.tag, version, wait_s, self.prefers_wan, digest, stale_s_max
+        )
+
+
+class CachedName(Struct, Generic[R]):
+    """The last result of a name. Read-only outside this module."""
+
+    result: R
+    digest: str
+    instance_count: int
+    version: str = ""
+    current_at: float = 0.0
+    """When the result was last known to be current. Ignored while it `is_live`."""
+    used_at: float = 0.0
+    watch_task: "asyncio.Task[None] | None" = None
+    expiry: asyncio.TimerHandle | None = None
+    """Drops the entry when it is too old to be served. Set while the name is not watched."""
+    is_stale: bool = False
+    """Whether the latest request for the name has failed."""
+    changed: asyncio.Event = field(default_factory=asyncio.Event)
+    """Wakes its waiters when the result changes, becomes stale or is dropped."""
+
+    @property
+    def is_live(self) -> bool:
+        """Whether a watch is keeping the result up to date."""
+        return self.watch_task is not None and not self.is_stale
+
+    def notify(self) -> None:
+        self.changed.set()
+        self.changed.clear()
+
+
+class NameCache(Generic[R]):
+    """A bounded LRU cache of remote names."""
+
+    def __init__(
+        self,
+        send: Callable[[NameKey, Lookup], Awaitable[Found]],
+        convert: Callable[[Found], R],
+        *,
+        is_shared: bool,
+    ) -> None:
+        """`send` makes a request or raises one of `FAILURES`. `convert` returns the value to keep.
+
+        A cache that `is_shared` by several agents keeps a name only while it is watched.
+        """
+        self._send, self._convert, self._is_shared = send, convert, is_shared
+        self.max_stale_s = inf
+        """How long a result is kept after it was last current."""
+        self._loop = asyncio.get_running_loop()
+        self._entries: OrderedDict[NameKey, CachedName[R]] = OrderedDict()
+        """In least recently used order."""
+        self._watched: set[NameKey] = set()
+        """The cached names that have a `watch_task`."""
+        self._instance_count = self._change_count = 0
+
+    def get(self, key: NameKey) -> CachedName[R] | None:
+        return self._entries.get(key)
+
+    def use(self, key: NameKey) -> CachedName[R] | None:
+        """Like `get`, but also keep the name watched, and postpone its eviction."""
+        if (entry := self._entries.get(key)) is not None:
+            entry.used_at = self._loop.time()
+            self._entries.move_to_end(key)
+        return entry
+
+    def has_room(self, *, name_count: int, instance_count: int) -> bool:
+        """Return whether this many more names and instances would evict nothing."""
+        return (
+            len(self._entries) + name_count <= CACHED_MAX
+            and self._instance_count + instance_count <= INSTANCES_MAX
+        )
+
+    def counters(self) -> dict[str, int]:
+        """Return the number of changes so far, and of the cached, watched and stale names."""
+        return {
+            "changes": self._change_count,
+            "kept": len(self._entries),
+            "followed": len(self._watched),
+            "stale": sum(entry.is_stale for entry in self._entries.values()),
+        }
+
+    def clear(self) -> None:
+        """Drop all names and stop their watches."""
+        for key in list(self._entries):
+            self._drop(key)
+
+    async def close(self) -> None:
+        await cancel_and_wait(one.watch_task for one in self._entries.values() if one.watch_task)
+
+    async def load(self, key: NameKey, *, accepts_stale: bool = False) -> CachedName[R]:
+        """Request a name, and return its new entry, which is cached unless it is empty.
+
+        With `accepts_stale`, the entry can be a local server's stale result, if that is within
+        `max_stale_s` and more recent than the cached one. Raises one of `FAILURES`.
+        """
+        old = self._entries.get(key)
+        digest, age_s = (old.digest, self._loop.time() - old.current_at) if old else ("", inf)
+        stale_s_max = min(age_s, self.max_stale_s) if accepts_stale else 0.0
+        try:
+            found = await self._send(key, key.request("", digest, 0.0, stale_s_max))
+        except NoPathError:
+            self._drop(key)
+            raise
+        except FAILURES:
+            # A watch may have recovered meanwhile.
+            if old is not None and not old.is_live:
+                old.is_stale = True
+            raise
+        if old is not None and found.is_unchanged:
+            entry = CachedName(old.result, old.digest, old.instance_count)
+        else:
+            entry = CachedName(self._convert(found), digest_of(found), count_of(found))
+        entry.version, entry.used_at = found.version, self._loop.time()
+        entry.is_stale = found.stale_s is not None
+        entry.current_at = entry.used_at - (found.stale_s or 0.0)
+        self._drop(key)
+        if entry.instance_count:
+            self._add(key, entry)
+        return entry
+
+    def _add(self, key: NameKey, entry: CachedName[R]) -> None:
+        self._entries[key] = entry
+        self._instance_count += entry.instance_count
+        self._evict()
+        if not entry.is_stale and (self._is_shared or len(self._watched) < WATCHED_MAX):
+            self._watched.add(key)
+            entry.watch_task = self._loop.create_task(self._watch(key, entry))
+        else:
+            self._schedule_expiry(key, entry)
+
+    async def _watch(self, key: NameKey, entry: CachedName[R]) -> None:
+        """Keep a cached name up to date until it is unused, empty or unreachable for too long."""
+        while self._loop.time() - entry.used_at <= WATCH_WAIT_S * 2:
+            wait_s = 0.0 if entry.is_stale else WATCH_WAIT_S
+            try:
+                found = await self._send(key, key.request(entry.version, entry.digest, wait_s))
+            except FAILURES as error:
+                now = self._loop.time()
+                if not entry.is_stale:
+                    entry.is_stale, entry.current_at = True, now
+                    entry.notify()
+                if now >= entry.current_at + self.max_stale_s or isinstance(error, NoPathError):
+                    self._drop(key)
+                    return
+                await asyncio.sleep(RETRY_S)
+                continue
+            self._update(entry, found)
+            if not entry.instance_count:
+                self._drop(key)
+            self._evict()
+            if self._entries.get(key) is not entry:
+                return
+        entry.watch_task = None
+        self._watched.discard(key)
+        self._schedule_expiry(key, entry)
+
+    def _update(self, entry: CachedName[R], found: Found) -> None:
+        entry.version, entry.is_stale, entry.current_at = found.version, False, self._loop.time()
+        # Consul, and servers of 1.7.0, send an unchanged result in full.
+        if found.is_unchanged or (digest := digest_of(found)) == entry.digest:
+            return
+        self._change_count += 1
+        self._instance_count += count_of(found) - entry.instance_count
+        entry.result, entry.digest = self._convert(found), digest
+        entry.instance_count = count_of(found)
+        entry.notify()
+
+    def _evict(self) -> None:
+        """Drop the least recently used names until the cache is within its limits."""
+        while len(self._entries) > 1 and not self.has_room(name_count=0, instance_count=0):
+            self._drop(next(iter(self._entries)))
+
+    def _drop(self, key: NameKey) -> None:
+        entry = self._entries.pop(key, None)
+        if entry is None:
+            return
+        self._instance_count -= entry.instance_count
+        self._watched.discard(key)
+        for pending in entry.watch_task, entry.expiry:
+            if pending is not None:
+                pending.cancel()
+        entry.notify()
+
+    def _schedule_expiry(self, key: NameKey, entry: CachedName[R]) -> None:
+        kept_s = 0.0 if self._is_shared else max(FRESH_S, self.max_stale_s)
+        entry.expiry = self._loop.call_at(entry.current_at + kept_s, self._drop, key)

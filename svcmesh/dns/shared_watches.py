@@ -1,0 +1,124 @@
+"""Serves all local lookups of a remote name from one watch, on the server that forwards them.
+
+A change then crosses the WAN once for each local server and ACL token. The server's own lookups
+arrive here like any agent's. Results are kept as they were received, so each agent applies its own
+DNS settings.
+
+These watches never take the detour through another local server, where two could end up watching
+each other. A server without a path reports that, and the agent asks the next one.
+"""
+
+import asyncio
+from collections.abc import Mapping
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from svcmesh.acl.cache_key import permissions_key
+from svcmesh.acl.resolver import AclResolver, AclUnavailableError, UnknownTokenError
+from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.cluster.wan.messages import Request
+from svcmesh.cluster.wan.rpc import DatacenterRpc
+from svcmesh.dns.remote_cache import FETCH_S, WATCH_WAIT_S, CachedName, NameCache, NameKey
+from svcmesh.dns.remote_codec import (
+    INSTANCES_MAX,
+    Found,
+    Lookup,
+    LookupNode,
+    LookupService,
+    unchanged,
+)
+from svcmesh.errors import DecodeError
+from svcmesh.lib.loop.events import is_set_within
+from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
+from svcmesh.net.rpc import ErrorCode, RpcError, seconds_untrusted
+from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+
+_LOOKUPS: Final[Mapping[str, type[Lookup]]] = {
+    LookupService.METHOD: LookupService,
+    LookupNode.METHOD: LookupNode,
+}
+
+
+class SharedWatches:
+    """A server's cache of remote names for all agents. `resolver` is None if ACLs are disabled."""
+
+    def __init__(self, calls: DatacenterRpc, resolver: AclResolver | None) -> None:
+        self._calls, self._resolver = calls, resolver
+        self._now = asyncio.get_running_loop().time
+        self._cache = NameCache[Found](self._send, lambda found: found, is_shared=True)
+        self._loading = SharedTasks[NameKey, CachedName[Found]]()
+        self._is_closed = False
+
+    async def close(self) -> None:
+        """Stop all watches. Later lookups are forwarded."""
+        self._is_closed = True
+        await cancel_and_wait(self._loading.values())
+        await self._cache.close()
+
+    async def read(self, request: Request, ends_at: float) -> object:
+        """Like `DatacenterRpc.read`, which gets the requests that cannot be shared."""
+        if (kind := _LOOKUPS.get(request.method)) is not None:
+            try:
+                lookup = kind.from_body_untrusted(request.payload)
+                key = await self._key_of(request.datacenter, lookup)
+                if key is not None and self._admits(key):
+                    return await self._look_up(key, lookup, ends_at)
+            except DecodeError as error:
+                raise RpcError(ErrorCode.REFUSED, str(error)) from error
+        return await self._calls.read(request, ends_at)
+
+    async def _key_of(self, datacenter: str, lookup: Lookup) -> NameKey | None:
+        """Return None if the current token is revoked, or only the other datacenter knows it."""
+        token, permissions = TOKEN.get() or ANONYMOUS, None
+        if self._resolver is not None:
+            try:
+                permissions = permissions_key((await self._resolver.find(token)).authorizer)
+            except (UnknownTokenError, AclUnavailableError):
+                return None
+        name, tag = lookup.name.lower(), lookup.tag and lookup.tag.lower()
+        return NameKey(
+            datacenter.lower(), type(lookup), name, tag, token, permissions, lookup.prefers_wan
+        )
+
+    def _admits(self, key: NameKey) -> bool:
+        if self._is_closed:
+            return False
+        if key in self._loading or self._cache.get(key) is not None:
+            return True
+        return self._cache.has_room(name_count=len(self._loading) + 1, instance_count=INSTANCES_MAX)
+
+    async def _look_up(self, key: NameKey, lookup: Lookup, ends_at: float) -> Found:
+        entry = self._cache.use(key)
+        if entry is None:
+            return await self._load(key, lookup)
+        if entry.is_live and lookup.version == entry.digest:
+            wait_s_max = min(WATCH_WAIT_S, ends_at - self._now())
+            await is_set_within(entry.changed, seconds_untrusted(lookup.wait_s, max_s=wait_s_max))
+        is_silent = self._calls.is_path_silent(key.datacenter)
+        # An agent's watch lasts as long as this one, so that it survives a short outage too.
+        if entry.is_live and (lookup.wait_s or not is_silent):
+            return _response(entry, lookup)
+        stale_s = 0.0 if entry.is_live else self._now() - entry.current_at
+        if stale_s < lookup.stale_s_max:
+            return replace(_response(entry, lookup), stale_s=stale_s)
+        if is_silent:
+            raise UnreachableError
+        return await self._load(key, lookup)
+
+    async def _load(self, key: NameKey, lookup: Lookup) -> Found:
+        loading = self._loading.get_or_start(key, partial(self._cache.load, key))
+        return _response(await asyncio.shield(loading), lookup)
+
+    async def _send(self, key: NameKey, lookup: Lookup) -> Found:
+        TOKEN.set(key.token)
+        request = Request(key.datacenter, lookup.METHOD, lookup.body(), b"", False, lookup.wait_s)
+        body = await self._calls.read(request, self._now() + lookup.wait_s + FETCH_S)
+        return lookup.response_untrusted(body)
+
+
+def _response(entry: CachedName[Found], lookup: Lookup) -> Found:
+    """Return a result with its digest as the version, so that only new content wakes an agent."""
+    found = replace(entry.result, version=entry.digest)
+    return unchanged(found) if lookup.digest == entry.digest else found

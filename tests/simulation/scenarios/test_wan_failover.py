@@ -1,0 +1,110 @@
+"""docs/discovery/datacenters.md: routing policies leave a silent datacenter, and no other."""
+
+import random
+
+import pytest
+
+from tests.simulation import clients
+
+pytestmark = pytest.mark.slow
+
+REMOTE, LOCAL, BOTH = ("NOERROR", [80]), ("NOERROR", [81]), [80, 81]
+
+
+def start(cluster, names, round_trip_s, **settings):
+    """Start a cluster in which `web` prefers dc2 and fails over to dc1."""
+    cluster.set_wan_round_trip(round_trip_s)
+    cluster.start(names, **settings)
+    c1, remote = cluster["c1"], {"Name": "web.service.dc2"}
+    cluster["d1"].register("web", 80)
+    c1.register("spare", 81)
+    c1.put("routing/web", {"Targets": [remote], "Failover": ["spare"]})
+    c1.put("routing/split", {"Targets": [remote, {"Name": "spare"}]})
+    c1.put("routing/only", {"Targets": [remote]})
+    cluster.wait_until(lambda: all(one.dns("web.service") == REMOTE for one in cluster.agents()))
+    cluster.advance(random.uniform(5, 35))
+
+
+def shares(agent):
+    return sorted({port for _ in range(20) for port in agent.dns("split.service")[1]})
+
+
+@pytest.mark.parametrize(("servers", "round_trip_s"), [("s1 t1", 0.08), ("s1 s2 s3 t1 t2 t3", 0.3)])
+def test_policy_leaves_a_silent_datacenter_in_four_seconds(cluster, servers, round_trip_s):
+    start(cluster, f"{servers} c1 d1", round_trip_s)
+    c1, agents = cluster["c1"], cluster.agents()
+    for outage_s in 5, 30:
+        cluster.isolate(*agents)
+        cut_at, read = cluster.now, c1.begin("GET", "catalog/service/web?dc=dc2")
+        cluster.wait_until(
+            lambda: all(one.dns("web.service") == LOCAL for one in agents), within_s=4
+        )
+        assert shares(c1) == [81]
+        for _ in cluster.during(cut_at + outage_s - cluster.now):
+            assert c1.dns("web.service") == LOCAL
+            assert c1.dns("only.service") == c1.dns("web.service.dc2") == REMOTE
+        cluster.heal()
+        cluster.wait_until(
+            lambda: all(one.dns("web.service") == REMOTE for one in agents), within_s=8
+        )
+        assert shares(c1) == BOTH
+        assert read.wait().status == (200 if outage_s == 5 else 500)
+        cluster.advance(12)
+
+
+def assert_no_failover(cluster, seconds, names="c1 s1"):
+    for _ in cluster.during(seconds, every_s=0.2):
+        for name in names.split():
+            assert cluster[name].dns("web.service") == REMOTE, name
+
+
+@pytest.mark.parametrize("servers", ["s1 t1", "s1 s2 s3 t1 t2 t3"])
+def test_spikes_and_packet_loss_cause_no_failover(cluster, servers):
+    start(cluster, f"{servers} c1 d1", 0.3)
+    for _ in range(3):
+        cluster.stall_wan(1)
+        assert_no_failover(cluster, 4.3)
+    for near in cluster.servers():
+        for far in cluster.servers("dc2"):
+            cluster.lose_packets(near, far, 0.03)
+    assert_no_failover(cluster, 60)
+
+
+def test_faults_of_single_servers_cause_no_failover(cluster):
+    start(cluster, "s1 s2 s3 t1 t2 t3 c1 d1", 0.3)
+    for server in cluster.servers("dc2"):
+        server.power_off()
+        assert_no_failover(cluster, 12)
+        server.start(wait=False)
+        assert_no_failover(cluster, 12)
+    for server in cluster.servers():
+        server.stop()
+        assert_no_failover(cluster, 2, "c1")
+        server.start(wait=False)
+        assert_no_failover(cluster, 8, "c1")
+    cluster.wait_until(lambda: cluster["s1"].dns("web.service") == REMOTE)
+    for server in cluster.servers():
+        cluster.isolate(server, among=cluster.servers("dc2"))
+        assert_no_failover(cluster, 20)
+        cluster.heal()
+        assert_no_failover(cluster, 8)
+
+
+def test_restart_of_the_only_local_server_causes_no_failover(cluster):
+    start(cluster, "s1 t1 c1 d1", 0.3)
+    for end in cluster["s1"].stop, cluster["s1"].kill:
+        end()
+        assert_no_failover(cluster, 1, "c1")
+        cluster["s1"].start(wait=False)
+        assert_no_failover(cluster, 12, "c1")
+
+
+def test_uncached_names_get_servfail_before_a_resolver_gives_up(cluster):
+    start(cluster, "s1 s2 s3 t1 t2 t3 c1 d1", 0.3)
+    cluster.isolate(*cluster.agents())
+    for number in range(4):
+        asked_at = cluster.now
+        names = [f"new{number}.{kind}.dc2.consul" for kind in ("service", "node", "query")]
+        queries = [clients.Query(cluster["c1"], name, "A") for name in names]
+        assert [query.wait() for query in queries] == [("SERVFAIL", [])] * 3
+        assert cluster.now - asked_at < 4.5

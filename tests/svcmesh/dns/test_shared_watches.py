@@ -1,0 +1,216 @@
+"""Agents that look up remote names through one local server, in virtual time."""
+
+import asyncio
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from dnsserver import PendingLookup, RemoteLookupFailure
+from svcmesh.acl.authorizer import EVERYTHING, Authorizer
+from svcmesh.acl.resolver import UnknownTokenError
+from svcmesh.catalog.records import Kind, NodeRecord
+from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.cluster.wan.messages import Request
+from svcmesh.dns import remote_cache, remote_codec, remote_methods
+from svcmesh.dns.remote_codec import LookupService
+from svcmesh.dns.shared_watches import SharedWatches
+from svcmesh.net.rpc import RpcError
+from svcmesh.routing.remote import RemoteName
+from tests.builders import new_remote_dns_endpoint, new_remote_names
+from tests.svcmesh.dns.test_remote import RemoteDatacenter
+from tests.virtual import in_virtual_time
+
+UNREACHABLE, WEB = RemoteLookupFailure.UNREACHABLE, RemoteName("dc2", "web", None)
+
+
+class Tokens(dict):
+    """An ACL resolver with an authorizer for each secret ID."""
+
+    async def find(self, secret):
+        if secret not in self:
+            raise UnknownTokenError
+        return SimpleNamespace(authorizer=self[secret])
+
+    async def hide_from_token(self, *_):
+        pass
+
+
+class Server:
+    """A local server, as the transport of its agents and of its own watches."""
+
+    def __init__(self, tokens=None):
+        self.there, self.shared = RemoteDatacenter(), SharedWatches(self, tokens)
+        self.hears_nothing = False
+        self.full_results = 0
+
+    def agent(self, **settings):
+        defaults = {"only_passing": False, "max_stale_s": 600, "rng": Random(1)}
+        return new_remote_names(self, **defaults | settings)
+
+    async def call(self, datacenter, lookup, *, timeout_s=33, waits_s=0):
+        request = Request(datacenter, lookup.METHOD, lookup, b"", False, waits_s)
+        return await self.shared.read(request, asyncio.get_running_loop().time() + timeout_s)
+
+    async def read(self, request, _):
+        found = await self.there.call(request.datacenter, request.payload, timeout_s=33)
+        self.full_results += not found.is_unchanged
+        return found
+
+    def is_path_silent(self, _):
+        return self.hears_nothing
+
+    is_silent = is_path_silent
+
+    def round_trip_s(self, _):
+        return 0
+
+    async def lose_wan(self, seconds):
+        await asyncio.sleep(1)
+        self.there.disconnect(UnreachableError())
+        await asyncio.sleep(seconds)
+
+
+async def result(found):
+    return await found.fetch() if isinstance(found, PendingLookup) else found
+
+
+async def count(agent, tag=None):
+    found = await result(agent.service("dc2", "web", tag))
+    return found if found is UNREACHABLE else len(found)
+
+
+@in_virtual_time
+async def test_each_change_crosses_once_and_the_watch_ends_when_it_is_unused():
+    server = Server()
+    agents = [server.agent() for _ in range(3)]
+    for expected in 1, 2:
+        assert await asyncio.gather(*map(count, agents)) == [expected] * 3
+        assert server.full_results == expected
+        await asyncio.sleep(1)
+        server.there.service("web-2")
+        await asyncio.sleep(0.01)
+    await asyncio.sleep(200)
+    assert not server.there.waiting
+    await server.lose_wan(0)
+    assert await count(server.agent()) is UNREACHABLE
+
+
+@in_virtual_time
+@pytest.mark.parametrize("instances_max", [3, 1024])
+async def test_unchanged_results_are_not_sent_again(instances_max, monkeypatch):
+    monkeypatch.setattr(remote_methods, "INSTANCES_MAX", instances_max)
+    server = Server()
+    for number in range(10):
+        server.there.service(f"web-{number}", tags=("blue",))
+    agent = server.agent()
+    for number in range(5):
+        assert await count(agent, "blue") == min(10, instances_max)
+        assert (await result(agent.node("dc2", "n1"))).node.address == "10.0.0.1"
+        server.there.service(f"untagged-{number}")
+        await asyncio.sleep(40)
+    assert server.full_results == 2
+
+
+@in_virtual_time
+async def test_agent_without_digests_gets_full_results_and_blocks():
+    server = Server()
+    first = await server.call("dc2", LookupService("web", None, "", 0))
+    assert await server.call("DC2", LookupService("Web", None, first.version, 20)) == first
+    assert (asyncio.get_running_loop().time(), server.full_results) == (20, 1)
+
+
+@in_virtual_time
+async def test_each_agent_gets_the_result_for_its_own_settings():
+    server = Server()
+    node = NodeRecord("n1", "10.0.0.1", "dc2", tagged_addresses={"wan": "192.0.2.1"})
+    server.there.put(Kind.NODE, "", node)
+    server.there.check("warning")
+    assert [await count(server.agent(only_passing=one)) for one in (True, False)] == [0, 1]
+    for prefers_wan, address in (True, "192.0.2.1"), (False, "10.0.0.1"):
+        found = await result(server.agent(prefers_wan=prefers_wan).node("dc2", "n1"))
+        assert found.node.address == address
+
+
+@in_virtual_time
+async def test_stale_result_ages_from_the_servers_failure_and_is_never_live():
+    server = Server()
+    await count(server.agent())
+    await server.lose_wan(20)
+    agents = [server.agent(max_stale_s=limit_s) for limit_s in (0, 19, 25)]
+    assert await result(agents[2].live_service(WEB)) is UNREACHABLE
+    assert [await count(one) for one in agents] == [UNREACHABLE, UNREACHABLE, 1]
+    await asyncio.sleep(5.5)
+    assert await count(agents[2]) is UNREACHABLE
+    server.there.failure = None
+    assert len(await result(server.agent().live_service(WEB))) == 1
+
+
+@in_virtual_time
+async def test_result_from_a_silent_datacenter_is_not_live_although_its_watch_still_waits():
+    server = Server()
+    await count(watching := server.agent(max_stale_s=0))
+    server.hears_nothing = True
+    await asyncio.sleep(31)
+    for agent in watching, server.agent():
+        assert await result(agent.live_service(WEB)) is UNREACHABLE
+        assert await count(agent) == len(agent.last_known(WEB)) == 1
+
+
+@in_virtual_time
+async def test_result_is_shared_only_while_the_token_and_its_permissions_are_the_same():
+    server = Server(tokens := Tokens(a=EVERYTHING, b=EVERYTHING))
+    await count(server.agent(token=lambda: "a"))
+    await server.lose_wan(1)
+    assert await count(server.agent(token=lambda: "a")) == 1
+    assert await count(server.agent(token=lambda: "b")) is UNREACHABLE
+    tokens["a"] = Authorizer(())
+    assert await count(server.agent(token=lambda: "a")) is UNREACHABLE
+    tokens.clear()
+    assert await count(server.agent(token=lambda: "a")) is UNREACHABLE
+
+
+@in_virtual_time
+@pytest.mark.parametrize("remaining", [{}, {"a": Authorizer(())}])
+async def test_permission_that_the_remote_datacenter_revokes_ends_the_watch(remaining):
+    server, tokens = Server(), Tokens(a=EVERYTHING)
+    there = server.there
+    there.names = new_remote_dns_endpoint(
+        there.view, there.readiness, rng=Random(1), resolver=tokens
+    )
+    assert await count(agent := server.agent(token=lambda: "a")) == 1
+    await asyncio.sleep(35)
+    tokens.clear()
+    tokens.update(remaining)
+    await asyncio.sleep(0.6)
+    assert await count(agent) == 0
+    assert asyncio.all_tasks() == {asyncio.current_task()}
+
+
+@in_virtual_time
+@pytest.mark.parametrize(
+    "limit", [("CACHED_MAX", 1), ("INSTANCES_MAX", remote_codec.INSTANCES_MAX)]
+)
+async def test_names_beyond_the_limits_are_forwarded_and_displace_none(limit, monkeypatch):
+    monkeypatch.setattr(remote_cache, *limit)
+    monkeypatch.setattr(remote_cache, "WATCHED_MAX", 0)
+    server = Server()
+    for tag, full_results in (None, 1), ("blue", 2), ("blue", 3), (None, 3):
+        assert (await count(server.agent(), tag), server.full_results) == (1, full_results)
+    await asyncio.sleep(1)
+    assert len(server.there.waiting) == 1
+    await server.shared.close()
+    assert (await count(server.agent()), server.full_results, server.there.waiting) == (1, 4, set())
+
+
+@in_virtual_time
+async def test_lookup_gives_up_after_four_seconds_but_its_fetch_continues():
+    server = Server()
+    server.there.delay_s, agent = 4.1, server.agent()
+    assert [await count(agent), await count(agent), server.full_results] == [UNREACHABLE, 1, 1]
+
+
+@in_virtual_time
+async def test_malformed_lookup_is_refused():
+    with pytest.raises(RpcError, match="Expected"):
+        await Server().shared.read(Request("dc2", LookupService.METHOD, [1], b"", False, 0), 1)
