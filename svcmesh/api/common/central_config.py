@@ -1,17 +1,18 @@
 """`?merge-central-config`: lists instances with config entries merged into their proxies."""
 
-from collections.abc import Awaitable
+import asyncio
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
 import orjson
 from msgspec.structs import replace
 
-from svcmesh.api.common.authorization import Permission
-from svcmesh.api.common.blocking import Endpoint, ReadService
+from svcmesh.api.common.authorization import Permission, reauthorize
+from svcmesh.api.common.blocking import Endpoint, Read, ReadService
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.hash_blocking import INDEX, with_hash_blocking
-from svcmesh.api.common.parameters import read_options
+from svcmesh.api.common.hash_blocking import INDEX
+from svcmesh.api.common.parameters import ReadOptions, read_options
 from svcmesh.api.common.permissions import ONE_SERVICE
 from svcmesh.api.common.readiness import wait_for_catalog_sync
 from svcmesh.api.components import Call
@@ -34,23 +35,53 @@ def add_instance_list(
 ) -> None:
     """Register an endpoint that lists service instances and supports `?merge-central-config`."""
     reads = endpoints.reads
-    merging = with_hash_blocking(reads, partial(_merged_list, reads, endpoint))
 
     def answer(call: Call) -> HandlerResult | Awaitable[HandlerResult]:
-        return merging(call) if PARAMETER in call.params else reads.answer(call, endpoint)
+        if PARAMETER in call.params:
+            return _answer_merged(reads, endpoint, call)
+        return reads.answer(call, endpoint)
 
     endpoints.add("GET", path, answer, permission, DcForwarding.CATALOG, argument=argument)
 
 
-async def _merged_list(reads: ReadService, endpoint: Endpoint, call: Call) -> Response:
-    await wait_for_catalog_sync(call)
-    read, mesh = endpoint(call), call.components.mesh.known
-    # A list without proxies must not depend on the servers, which provide the config entries.
-    if isinstance(listed := read.build(), Rows) and any(map(_proxy_text, listed.rows)):
-        await mesh.use()
-    table = mesh.table
+async def _answer_merged(reads: ReadService, endpoint: Endpoint, call: Call) -> Response:
+    """Respond with the merged list, first blocking for a change if the request has its index."""
+    options, clock = read_options(call), asyncio.get_running_loop().time
+    deadline_at = clock() + options.wait_s
+    while True:
+        await wait_for_catalog_sync(call)
+        read = endpoint(call)
+        # A list without proxies must not depend on the servers, which provide the config entries.
+        if isinstance(listed := read.build(), Rows) and any(map(_proxy_text, listed.rows)):
+            await call.components.mesh.known.use()
+        if _index(call, read) != options.index or reads.waiting.is_closed or clock() >= deadline_at:
+            return await _merged_list(reads, call, options, read)
+        await reads.waiting.next_call(partial(_watch, call, read), deadline_at)
+        await reauthorize(call)
+
+
+def _index(call: Call, read: Read) -> int:
     # Both indexes only grow, so their sum changes whenever either does.
-    index = call.components.view.topic_index(read.topics) + table.index
+    return call.components.view.topic_index(read.topics) + call.components.mesh.known.table.index
+
+
+def _watch(call: Call, read: Read, on_change: Callable[[], None]) -> Callable[[], None]:
+    """Watch the instances and the config entries. Return a function that cancels both watches."""
+    view = call.components.view
+    catalog_watch = view.watch(read.topics, on_change)
+    cancel_mesh_watch = call.components.mesh.known.watch(on_change)
+
+    def cancel() -> None:
+        view.cancel_watch(catalog_watch)
+        cancel_mesh_watch()
+
+    return cancel
+
+
+async def _merged_list(
+    reads: ReadService, call: Call, options: ReadOptions, read: Read
+) -> Response:
+    table, index = call.components.mesh.known.table, _index(call, read)
 
     def build() -> object:
         rows = read.build()
@@ -59,7 +90,7 @@ async def _merged_list(reads: ReadService, endpoint: Endpoint, call: Call) -> Re
         return replace(rows, render=partial(_render, rows.render, table), is_cacheable=False)
 
     merged = replace(read, build=build, is_cacheable=False)
-    response = await await_result(reads.build(call, read_options(call), merged))
+    response = await await_result(reads.build(call, options, merged))
     assert isinstance(response, Response)
     response.headers[INDEX] = str(index)
     return response
