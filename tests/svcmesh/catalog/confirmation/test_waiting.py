@@ -147,6 +147,14 @@ async def test_no_election_is_awaited_if_a_server_lags_or_none_is_alive(are_serv
 
 
 @in_virtual_time
+async def test_servers_confirm_an_external_write_while_the_disk_saves_it():
+    agent = Agent(Server([LEADER]))
+    agent.catalog.flush = partial(asyncio.sleep, 2 * ROUND_TRIP_S)
+    agent.write_external()
+    assert (await agent.waiting.save_external(), now()) == (True, 2 * ROUND_TRIP_S)
+
+
+@in_virtual_time
 async def test_leader_numbers_its_own_instances():
     agent = Agent(verify_leadership=AsyncMock(return_value=True))
     agent.write_external("db")
