@@ -17,6 +17,7 @@ BALANCER = on_interface("lo", "10.7.7.7/32", "loopback")
 DOWN = replace(on_interface("eth2", "10.2.0.5/24"), flags=frozenset())
 STABLE = on_interface("eth0", "2f00:1::5/64")
 TEMPORARY = replace(on_interface("eth0", "2f00:1::abcd/64"), is_expiring=True)
+DUPLICATE = replace(on_interface("eth0", "2f00:1::4/64"), is_tentative=True)
 OTHER_NETWORK = on_interface("eth0", "fd00::5/64")
 UNSUITABLE = [
     replace(STABLE, is_tentative=True),
@@ -45,6 +46,8 @@ def load(addresses, **flags):
         ('{{ GetInterfaceIP "lo" }}', [BALANCER, PRIVATE], BALANCER),
         ('{{ GetInterfaceIP "eth0" }}', [TEMPORARY, OTHER_NETWORK, STABLE], STABLE),
         ("{{ GetPublicIP }}", [TEMPORARY, STABLE], STABLE),
+        ("{{ GetPublicIP }}", [DUPLICATE, STABLE], STABLE),
+        ("{{ GetPublicIP }}", [DUPLICATE], DUPLICATE),
         ("{{ GetPreferredIP `2f00:1::abcd/64` `eth0` }}", [TEMPORARY, STABLE], STABLE),
         ('{{ GetAllInterfaces | limit 1 | attr "address" }}', [TEMPORARY, STABLE], STABLE),
         ('{{ GetAllInterfaces | attr "address" }}', [TEMPORARY, STABLE], STABLE),
