@@ -21,8 +21,12 @@ class QueryRejectedError(DnsServerError):
 
     `reason` is the key in `DnsCounters.rejected`. `rcode` is the response code to send, or None to
     drop the packet. `question` is the question section to echo, if it could be parsed.
+    `is_dnssec_ok` is the DO flag to echo with BADVERS.
     """
 
-    def __init__(self, reason: str, rcode: int | None, question: bytes = b"") -> None:
+    def __init__(
+        self, reason: str, rcode: int | None, question: bytes = b"", *, is_dnssec_ok: bool = False
+    ) -> None:
         super().__init__(reason)
         self.reason, self.rcode, self.question = reason, rcode, question
+        self.is_dnssec_ok = is_dnssec_ok

@@ -318,13 +318,13 @@ def limit_answers(answers: Sequence[Record], addresses_max: int) -> list[Record]
     return found
 
 
-def encode_rejection(packet: bytes, rcode: int, question: bytes) -> bytes:
+def encode_rejection(packet: bytes, rcode: int, question: bytes, *, is_dnssec_ok: bool) -> bytes:
     """Return the error response for a rejected packet, which must have a complete header."""
     id_, flags = struct.unpack_from(">HH", packet)
     opcode = flags & 0x7800 if rcode == NOTIMP else 0
     echoed = flags & (TC | RD | RA | AD | CD)
     if rcode == BADVERS:
-        opt = opt_record(Edns(UDP_BYTES_DEFAULT, b""), rcode=rcode)
+        opt = opt_record(Edns(UDP_BYTES_DEFAULT, b"", is_dnssec_ok), rcode=rcode)
         return _HEADER.pack(id_, QR | flags & (RD | CD), 1, 0, 0, 1) + question + opt
     count = 1 if question else 0
     return _HEADER.pack(id_, QR | opcode | echoed | rcode, count, 0, 0, 0) + question

@@ -128,10 +128,11 @@ def decode_query_untrusted(packet: bytes) -> Query:
             # RFC 6891 sections 6.1.1 and 6.1.3.
             if edns is not None:
                 raise QueryRejectedError("record", FORMERR, question)
+            is_dnssec_ok = bool(ttl & DNSSEC_OK)
             if ttl >> 16 & 0xFF:
-                raise QueryRejectedError("version", BADVERS, question)
+                raise QueryRejectedError("version", BADVERS, question, is_dnssec_ok=is_dnssec_ok)
             subnet, unknown = _read_options(data, question)
-            edns = Edns(size, subnet, bool(ttl & DNSSEC_OK), unknown)
+            edns = Edns(size, subnet, is_dnssec_ok, unknown)
     type_ = _TYPE_AND_CLASS.unpack_from(packet, name_end)[0]
     return Query(packet[:2], flags, packet[HEADER_BYTES:name_end], type_, question, edns)
 

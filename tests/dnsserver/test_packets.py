@@ -152,9 +152,10 @@ def test_edns_is_answered_with_version_0_and_the_clients_size(client: Client, si
         assert seen.opt == (size, 0x8000 if do else 0, b"")
 
 
-def test_unknown_edns_version_is_badvers(client: Client) -> None:
-    seen = decode(client.raw(query(WEB, opt=opt_record(1232, version=1))))
-    assert (seen.answer, seen.opt) == ([], (512, 1 << 24, b""))
+@pytest.mark.parametrize("do", [False, True])
+def test_unknown_edns_version_is_badvers(client: Client, do: bool) -> None:
+    seen = decode(client.raw(query(WEB, opt=opt_record(1232, version=1, do=do))))
+    assert (seen.answer, seen.opt) == ([], (512, 1 << 24 | do << 15, b""))
     assert client.counters.totals()["responses.BADVERS"] == 1
 
 
