@@ -140,7 +140,7 @@ as many literal characters, or 100 dots. `\\pL` alone has more | "expression too
 | Journal for `catalog import` | {format_size(IMPORT_BYTES_MAX)} | 413 | `snapshot` |
 | Total size of a service or check | {format_size(RECORD_BYTES_MAX)} | 400 | `record` |
 | Tags of a service | {ELEMENTS_MAX:,} | 400 | |
-| Checks per service | {CHECKS_MAX} | 400 | `checks` |
+| Checks in one service definition | {CHECKS_MAX} | 400 | `checks` |
 | Service `Meta` | {META_PAIRS_MAX} pairs, {META_KEY_BYTES_MAX} bytes per key, \
 {META_VALUE_BYTES_MAX} bytes per value | 400 | `meta` |
 | User event | {SerfConfig().event_bytes_max} bytes encoded: about 400 of payload | 500 | `event` |
@@ -153,7 +153,8 @@ agents at once | agents can miss events | `gossip.dropped` |
 | DNS query | {format_size(QUERY_BYTES_MAX)} | FORMERR | `dns.rejected` `oversized` |
 | DNS response over TCP | 64 KiB: 4,000 addresses, or about 730 SRV records with node names of \
 17 characters | random subset, without the TC flag | `dns.shortened` |
-| DNS response read by c-ares 1.34, as in Node.js | 700 SRV records work, but 850 do not \
+| DNS response read by c-ares 1.34, as in Node.js | 700 SRV records work with IPv4 service \
+addresses, 600 with node names of 17 characters, and 400 with IPv6 service addresses \
 | the lookup fails | |
 | DNS response forwarded by systemd-resolved 252 | 500 SRV records can time out on a busy host \
 | a full response costs it seconds of CPU time | |
