@@ -8,8 +8,11 @@ from typing import Final
 import pytest
 
 from svcmesh.net.rpc import Connection, Methods, connection
-from svcmesh.net.rpc.connection import TRANSITIONS, State
+from svcmesh.net.rpc.connection import TRANSITIONS, URGENT_BYTES, State
+from svcmesh.net.rpc.parts import UNSENT_BYTES_MAX
+from svcmesh.net.rpc.sockets import SendState
 from tests.svcmesh.net.rpc.test_misbehaving_peers import Recorder, frame
+from tests.virtual import in_virtual_time
 
 
 class Transport(Recorder):
@@ -67,6 +70,26 @@ async def test_only_the_acceptor_passes_through_the_leaving_state(
 ) -> None:
     monkeypatch.setattr(connection, "LEAVING_S", 0.0)
     assert (await states_of(inputs, dialled=dialled))[1:] == states
+
+
+@pytest.mark.parametrize(("size", "is_written"), [(URGENT_BYTES - 20, True), (URGENT_BYTES, False)])
+@in_virtual_time
+async def test_only_a_small_response_is_written_to_a_congested_connection(
+    size, is_written, monkeypatch
+):
+    async def echo(body, _):
+        return body
+
+    conn, transport = Connection(Methods({"echo": echo}), is_dialer=False), Transport()
+    transport.get_write_buffer_size = lambda: UNSENT_BYTES_MAX
+    monkeypatch.setattr(
+        connection, "send_state", lambda _: SendState(unsent_bytes=UNSENT_BYTES_MAX)
+    )
+    conn.connection_made(transport)
+    conn.data_received(frame(0, 1, "echo", b"x" * size, 60_000))
+    await asyncio.sleep(1)
+    assert (b"x" * size in transport.written) is is_written
+    conn.connection_lost(None)
 
 
 async def test_dialer_cannot_choose_its_own_challenge() -> None:
