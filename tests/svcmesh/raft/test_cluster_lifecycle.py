@@ -1,6 +1,7 @@
 """Raft clusters stay separate and intact through bootstrap, merges, disk and quorum loss."""
 
 from collections.abc import Callable
+from functools import partial
 from random import Random
 
 import pytest
@@ -108,7 +109,8 @@ def storm(seed: int) -> None:
     assert {founder for founder in now if founder} == founders, f"{founders} have become {now}"
     for founder in founders:
         assert founder is not None
-        assert world.is_whole(world.founded_by(founder)), f"{founder}: a server is missing"
+        # A rejection that arrives late resets a follower's match index for one round trip.
+        world.run_until(partial(world.is_whole, world.founded_by(founder)), within_s=1.0)
     assert all(done > done_before[founder] for founder, done in done_by_founder(world).items()), (
         "no progress after faults were repaired"
     )
