@@ -1,11 +1,13 @@
 """When `?merge-central-config` needs the servers' config entries, and how it blocks."""
 
 import asyncio
+from functools import partial
 from unittest.mock import AsyncMock
 
 import pytest
 
 from svcmesh.catalog.records import MeshServiceRecord, ServiceRecord
+from svcmesh.lib.loop.watches import WatchRegistry
 from svcmesh.mesh.state import MeshUnknownError
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.direct import DirectApi, now
@@ -49,12 +51,15 @@ async def test_blocking_query_returns_as_soon_as_its_result_may_differ(path, bod
 
 
 @in_virtual_time
-async def test_blocking_query_returns_at_shutdown(agent):
-    api = DirectApi(agent)
+async def test_blocking_query_returns_at_shutdown_and_cancels_its_watches(agent):
+    api, mesh_watches = DirectApi(agent), WatchRegistry()
+    agent.mesh.known.watch = partial(mesh_watches.watch, ["mesh"])
     query = api.get(f"{WEB}&index={(await api.get(WEB)).index}")
     await asyncio.sleep(1)
+    assert (agent.view.watch_count, len(mesh_watches)) == (1, 1)
     api.endpoints.reads.close()
     assert ((await query).status, now()) == (200, 1)
+    assert (agent.view.watch_count, len(mesh_watches)) == (0, 0)
 
 
 @in_virtual_time
