@@ -160,6 +160,8 @@ def _result(probe: HttpProbe, response: CheckResponse, output_bytes_max: int) ->
     elif response.status == 429:
         status = HealthStatus.WARNING
     reason = response.reason.decode("utf-8", "replace")
+    if probe.passing_codes and status is not HealthStatus.PASSING:
+        reason += f" (expected {' or '.join(map(str, probe.passing_codes))})"
     line = f"HTTP {probe.method} {redact_url(probe.url)}: {response.status} {reason} Output: "
     # Keep the end of the output, as Consul does.
     return ProbeResult(status, line + response.body[-output_bytes_max:].decode("utf-8", "replace"))

@@ -324,6 +324,7 @@ def test_only_the_listed_status_codes_pass(code: int, listed: int, status: str) 
         async with serving(answer) as port:
             result = await probe(HttpProbe(f"http://127.0.0.1:{port}/", passing_codes=(listed,)))
             assert result.status == status
+            assert (f" (expected {listed}) Output: " in result.output) == (status != "passing")
 
     run(scenario())
 
