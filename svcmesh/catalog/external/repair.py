@@ -9,7 +9,7 @@ Each repair is an ordinary write. It carries the timestamp of the write that it 
 loses to every later write, and any number of agents can make it. The agents that made the
 conflicting writes repair at once. Other agents wait for a random time, so that only a few of them
 write if those agents are gone. They keep waiting while the write budget delays one of those agents,
-because a deregistration then arrives long before the deletions of its checks.
+because a deregistration can then arrive long before the deletions of its checks.
 """
 
 import asyncio

@@ -23,7 +23,7 @@ def overload_problems(
     for host, busiest in facts.at_budget.items():
         yield ProblemSource(Subject.AGENT, host).warning(
             f"stays at its catalog write budget, and writes {_name(busiest, result_filter)} most",
-            "Its changes reach other agents late. Find the program on that host that repeats "
+            "Every agent has to apply its writes. Find the program on that host that repeats "
             "registrations or check updates, and make it write only what has changed.",
             is_predicate=True,
         )

@@ -7,7 +7,6 @@ from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica import bodies
 from svcmesh.catalog.replica.bodies import decode_body_untrusted, encode_body
-from svcmesh.catalog.replica.budget import urgent
 from svcmesh.catalog.view import change_log, departures
 from tests.memory import retained_bytes
 
@@ -22,7 +21,6 @@ async def test_deleted_service_with_a_check_retains_under_200_bytes(
     monkeypatch.setattr(change_log, "CHANGES_MAX", 20)
     monkeypatch.setattr(change_log, "SPARE", 2)
     monkeypatch.setattr(departures, "NAMES_MAX", 20)
-    monkeypatch.setattr(urgent, "WITHDRAWN_MAX", 20)
     # Sharing strings uses a cache that the warm-up is too short to fill.
     monkeypatch.setattr(bodies, "shared_text", str)
     catalog = Catalog(NODE, send=lambda *_: None, raise_epoch=lambda _: None)
@@ -36,9 +34,6 @@ async def test_deleted_service_with_a_check_retains_under_200_bytes(
         assert catalog.view.service(name)
         catalog.delete_own(Kind.SERVICE, name)
         catalog.delete_own(Kind.CHECK, check_id)
-        # Until its broadcast, a change is also listed as waiting.
-        while catalog.replica.has_unsent_writes:
-            catalog.replica.handle_timer(now=catalog.replica.next_deadline_at, wall_ms=0)
 
     assert retained_bytes(run_job, warm_up=600, count=1400) < 200
 

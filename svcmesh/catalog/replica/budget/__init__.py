@@ -1,4 +1,4 @@
-"""The write budget, which limits what one agent's writes cost all other agents. No I/O.
+"""The write budget, which limits how often an agent broadcasts its writes. No I/O.
 
 A write takes effect locally, and reaches the servers, whatever the budget. Only its broadcast
 waits, and meanwhile later writes of the same record replace it.
@@ -7,8 +7,7 @@ waits, and meanwhile later writes of the same record replace it.
 | --- | --- |
 | `limits.py` | Decides whether a writer has used up its broadcasts or bytes |
 | `pacing.py` | Sends one log's writes within those limits |
-| `urgent.py` | Chooses the changes that overtake a backlog |
-| `early_checks.py` | Keeps an external instance in a backlog from arriving before its checks |
-| `busiest.py` | Finds what a writer that stays at its budget writes most |
+| `repeats.py` | Tells a loop from a host that has many different changes |
+| `busiest.py` | Reports a lasting loop, and what it writes most |
 | `delayed_logs.py` | On every agent, tracks the writers that report delayed broadcasts |
 """

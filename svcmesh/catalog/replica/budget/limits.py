@@ -1,4 +1,4 @@
-"""The broadcasts and bytes that an agent may spend on the writes in one log.
+"""The broadcasts and bytes that the writes in one log may use before they are coalesced.
 
 A start, an import or a rollout writes each record a few times, however many there are, whereas a
 loop never ends. The allowed burst therefore grows with the log, and the sustained rate does not.
@@ -9,12 +9,11 @@ from typing import Final
 from svcmesh.catalog.replica.entries import Entry
 from svcmesh.catalog.replica.log import Log
 from svcmesh.lib.loop.bounded_dict import BoundedDict
-from svcmesh.lib.loop.send_budget import SendBudget
 
 BROADCASTS_PER_S: Final = 5
 BYTES_PER_S: Final = 50_000
-BACKLOG_S_MAX: Final = 20.0
-"""A backlog that would take longer at `BYTES_PER_S` is spread over this time instead."""
+DEBT_S_MAX: Final = 60
+"""The bytes stay used up for at most about this long after the last write."""
 
 BURST_BROADCASTS: Final = 200
 BURST_BYTES: Final = 1024 * 1024
@@ -31,22 +30,18 @@ HOT_RECORDS_MAX: Final = 256
 HOT_BURST_BROADCASTS: Final = 50
 """The burst for broadcasts that have only hot records. It does not grow with the log."""
 
-EXEMPT_KIB_PER_S: Final = 20
-EXEMPT_BURST_KIB: Final = 256
-"""Other writes up to this volume do not wait for hot records. Each counts as at least 1 KiB."""
-
 
 class _Meter:
     """A leaky bucket: the amount spent beyond a sustained rate."""
 
     def __init__(self, rate_per_s: float, *, now: float) -> None:
-        self.rate_per_s = rate_per_s
+        self._rate_per_s = rate_per_s
         self._level, self._updated_at = 0.0, now
         self._log_size_max = 0
         """The peak since the bucket was last empty, so that deletions do not shrink the burst."""
 
     def level(self, *, now: float) -> float:
-        return max(0.0, self._level - (now - self._updated_at) * self.rate_per_s)
+        return max(0.0, self._level - (now - self._updated_at) * self._rate_per_s)
 
     def add(self, amount: int, *, now: float) -> None:
         self._level, self._updated_at = self.level(now=now) + amount, now
@@ -67,24 +62,19 @@ class WriteBudget:
         self._bytes = _Meter(BYTES_PER_S, now=now)
         self._recent: BoundedDict[int, tuple[int, float]] = BoundedDict(HOT_RECORDS_MAX)
         """Each record's number of consecutive writes and last write time, by the key's hash."""
-        self._exemptions = SendBudget.full(EXEMPT_KIB_PER_S, EXEMPT_BURST_KIB, now=now)
         self._is_idle = self._has_only_hot = True
-        self.has_exempt_write = False
-        """Whether a write is waiting that belongs to no loop."""
 
     def note_write(self, log: Log, entry: Entry, *, now: float) -> None:
         size_bytes = log.size_bytes + RECORD_OVERHEAD_BYTES * log.live
         self._bytes.note_log_size(size_bytes, is_idle=self._is_idle, now=now)
         self._broadcasts.note_log_size(log.live, is_idle=self._is_idle, now=now)
         self._is_idle = False
-        if self._count_write(hash(entry.key), now) > HOT_WRITES:
-            return
-        self._has_only_hot = False
-        # A loop over many records keeps this bucket in debt, but by no more than a second or so.
-        wait_s = self._exemptions.free_at(now=now) - now
-        self.has_exempt_write = not wait_s
-        if wait_s < 1:
-            self._exemptions.spend(1 + entry.size_bytes // 1024, now=now)
+        # A debt of the log's size lasts from one pass of a periodic job to the next.
+        debt_bytes_max = min(size_bytes, DEBT_S_MAX * BYTES_PER_S)
+        if not self._bytes.exceeds(BURST_BYTES + debt_bytes_max, now=now):
+            self._bytes.add(entry.size_bytes, now=now)
+        if self._count_write(hash(entry.key), now) <= HOT_WRITES:
+            self._has_only_hot = False
 
     def _count_write(self, key: int, now: float) -> int:
         count, written_at = self._recent.get(key, (0, now))
@@ -100,13 +90,7 @@ class WriteBudget:
     def has_bytes(self, *, now: float) -> bool:
         return not self._bytes.exceeds(BURST_BYTES, now=now)
 
-    def spend_bytes(self, size_bytes: int, *, backlog_bytes: int, now: float) -> None:
-        """Charge one message of a batch, of which at most `backlog_bytes` have waited at once."""
-        self._bytes.add(size_bytes, now=now)
-        self._bytes.rate_per_s = max(BYTES_PER_S, backlog_bytes / BACKLOG_S_MAX)
-
     def spend_broadcast(self, *, now: float) -> None:
         """Charge a broadcast after which no write is waiting."""
         self._broadcasts.add(1, now=now)
         self._is_idle = self._has_only_hot = True
-        self.has_exempt_write = False

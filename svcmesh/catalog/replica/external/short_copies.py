@@ -33,11 +33,6 @@ class ShortCopies:
             self._entries[entry.key] = entry
             self._entries.move_to_end(entry.key)
 
-    def shortest(self, entry: Entry) -> Entry:
-        """Return the short copy of a write if one is waiting, and otherwise the write itself."""
-        whole = self._entries.get(entry.key)
-        return _short_copy(whole) if whole is not None and whole.seq == entry.seq else entry
-
     def take_pages(self, log: Log, *, through: int, bytes_max: int) -> list[Page]:
         """Remove the writes up to sequence `through`, and return a page for each one's copy.
 

@@ -30,14 +30,13 @@ def test_only_the_announcement_of_the_writer_counts_as_a_broadcast():
         assert logs.as_broadcast(AHEAD, now=0).through == sent
 
 
-def test_report_names_another_node_only_if_that_is_written_far_more():
+def test_report_names_another_node_only_if_that_is_written_far_more(monkeypatch):
+    monkeypatch.setattr(busiest, "SAMPLE_MIN", 5)
     tracker, reports = busiest.BusiestTracker(), []
-    for step, nodes in enumerate(["aab", "", "", "bba", "bbbbbba", ""]):
+    for step, nodes in enumerate(["aab", "", "", "bbbaa", "bbbbbba", "cccc"]):
         now = step * busiest.SUSTAINED_S / 2
-        tracker.note_delay(now=now)
         for node in nodes:
             entry = Entry(RecordKey(node, "n", ""), 1, b"", node_record(node))
             tracker.note_write(entry, None, now=now)
-        reports.append(tracker.take_report(now=now))
-        assert tracker.take_report(now=now) is None
+        reports.append(tracker.take_report(has_bytes=False, now=now))
     assert reports == [None, None, *(Busiest(node=node) for node in "aabb")]

@@ -6,20 +6,19 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus, Kind
-from svcmesh.catalog.replica.bodies import body_key
-from svcmesh.catalog.replica.budget import limits, urgent
+from svcmesh.catalog.replica.budget import limits
 from svcmesh.catalog.replica.changes import ExternalNode, OwnNode
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Busiest
 from tests.svcmesh.catalog.replica.replicas import Cluster
-from tests.svcmesh.catalog.replica.rows import check, service
+from tests.svcmesh.catalog.replica.rows import check, node_record, service
 
 PASSING, CRITICAL = HealthStatus.PASSING, HealthStatus.CRITICAL
 MANY = 300
 
 
-def check_of(service_id, status=PASSING, prefix="service:", output=""):
-    return replace(check(prefix + service_id, status, output), service_id=service_id)
+def check_of(service_id, status=PASSING, output=""):
+    return replace(check(f"service:{service_id}", status, output), service_id=service_id)
 
 
 class Pair:
@@ -103,8 +102,6 @@ def small_budget(monkeypatch):
     monkeypatch.setattr(limits, "BURST_BYTES", 2000)
     monkeypatch.setattr(limits, "BYTES_PER_S", 1000)
     monkeypatch.setattr(limits, "BURST_WRITES_PER_RECORD", 0)
-    monkeypatch.setattr(limits, "EXEMPT_BURST_KIB", 20)
-    monkeypatch.setattr(urgent, "URGENT_BURST", 10)
 
 
 def test_loop_over_one_record_gets_five_broadcasts_a_second_on_a_host_of_any_size(pair):
@@ -120,136 +117,77 @@ def test_loop_over_one_record_gets_five_broadcasts_a_second_on_a_host_of_any_siz
     pair.run(1)
     pair.put(service("app"))
     pair.wait_for(within_s=0.02)
-    pair.run(10)
+    pair.run(11)
     assert pair.reported == []
 
 
-def test_loop_that_never_repeats_an_id_is_limited_too(pair):
-    pair.loop(
-        lambda n: (pair.put(service(str(n))), pair.delete(Kind.SERVICE, str(n - 1))), per_s=100
-    )
-    pair.run(3)
-    assert pair.is_delayed
-
-
-@pytest.mark.parametrize("size_bytes", [15_000, 60_000])
-def test_registrations_do_not_wait_for_the_bytes_of_a_loop_over_few_records(pair, size_bytes):
-    pair.loop(lambda n: pair.put(service(str(n % 5), n, padding_bytes=size_bytes)), per_s=20)
-    pair.run(10)
-    assert pair.received_per_s(10) * size_bytes < 1.5 * limits.BYTES_PER_S
-    for name in "abc":
-        pair.register(name)
-        pair.wait_for(Kind.SERVICE, name, within_s=1)
-
-
-def test_loop_over_many_records_is_limited_and_its_last_writes_arrive(small_budget, pair):
-    pair.rewrite_many()
-    pair.run(2)
-    assert 0 < pair.received_per_s(4) < 2 * MANY / limits.BACKLOG_S_MAX
-    pair.is_looping = False
-    pair.run(10)
-    assert not pair.has_arrived()
-    assert pair.reader.replica.lag_s(now=pair.cluster.clock.now) == 0
-    pair.wait_for(within_s=2 * limits.BACKLOG_S_MAX - 10)
-
-
 LOOPS = {
-    "rewrites": lambda pair, n: pair.put(service(str(n % MANY), n)),
-    "retags": lambda pair, n: pair.put(replace(service(str(n % MANY)), tags=(str(n),))),
-    "flaps": lambda pair, n: pair.put(check_of(str(n % 299), CRITICAL if n % 2 else PASSING)),
-    "replaces": lambda pair, n: (pair.register(f"x{n}", CRITICAL), pair.deregister(f"x{n - 9}")),
+    "rewrites": lambda pair, n: pair.put(service(str(n % 20), n)),
+    "flaps": lambda pair, n: pair.put(check_of(str(n % 19), CRITICAL if n % 2 else PASSING)),
+    "registers again": lambda pair, n: (
+        pair.deregister(str((n + 8) % 20)),
+        pair.register(str(n % 20)),
+    ),
+    "uses new IDs": lambda pair, n: (pair.register(str(n)), pair.deregister(str(n - 1))),
+    "moves a node": lambda pair, n: pair.put(replace(node_record("n0"), address=str(n))),
 }
+
+
+@pytest.fixture
+def few_broadcasts(monkeypatch):
+    monkeypatch.setattr(limits, "BURST_BROADCASTS", 5)
+    monkeypatch.setattr(limits, "BURST_WRITES_PER_RECORD", 0)
+    monkeypatch.setattr(limits, "HOT_RECORDS_MAX", 2)
 
 
 @pytest.mark.parametrize("loop", LOOPS)
-def test_single_withdrawal_overtakes_a_loop_over_many_records(small_budget, pair, loop):
-    for name in "abc":
-        pair.register(name)
-    pair.run(1)
-    per_s = 80 if loop == "replaces" else 400
-    pair.loop(lambda n: LOOPS[loop](pair, n), per_s=per_s, at_once=20)
-    pair.run(3.5)
-    pair.deregister("a")
-    pair.wait_for(Kind.SERVICE, "a", within_s=0.6)
-    for failed in check_of("b", CRITICAL), check_of("c", CRITICAL, "_service_maintenance:"):
-        pair.put(failed)
-        pair.wait_for(Kind.CHECK, failed.id, within_s=0.6)
-    assert pair.is_delayed
-
-
-@pytest.mark.parametrize("loop", ["rewrites", "retags"])
-def test_lost_tag_overtakes_a_loop_over_many_records(small_budget, loop):
-    pair = Pair(is_external=False, uses_tree=False)
-    pair.put(replace(service("db"), tags=("primary",)))
-    pair.run(1)
-    pair.loop(lambda n: LOOPS[loop](pair, n), per_s=400, at_once=20)
-    pair.run(3.5)
-    pair.put(replace(service("db"), tags=()))
-    pair.wait_for(Kind.SERVICE, "db", within_s=0.6)
-
-
-def test_withdrawal_is_repeated_in_case_its_datagram_is_lost(small_budget):
-    pair = Pair(is_external=False, uses_tree=False)
-    pair.register("a")
-    pair.rewrite_many()
-    pair.run(2)
-    pair.cluster.mtu_bytes = 0
-    pair.deregister("a")
-    pair.run(0.2)
-    pair.cluster.mtu_bytes = 1500
-    pair.wait_for(Kind.SERVICE, "a", within_s=0.5)
-
-
-def test_few_external_changes_overtake_together_but_a_part_of_many_does_not(small_budget):
-    pair = Pair(is_external=True, uses_tree=False)
-    pair.put(check_of("a", CRITICAL), *(service(str(n)) for n in range(MANY)))
-    pair.wait_for(within_s=25)
-    pair.rewrite_many()
-    pair.run(1)
-    pair.register("b")
-    pair.put(check_of("a"), check_of("0", CRITICAL, output="x" * 20_000))
-    pair.run(0.5)
-    assert pair.has_arrived(Kind.SERVICE, "b")
-    assert pair.has_arrived(Kind.CHECK, "service:a")
-    assert pair.reader.shown.rows()["external:db", Kind.CHECK, "service:0"].status == CRITICAL
-    for name in "cdefghij":
-        pair.register(name)
-    pair.run(1)
-    assert not any(pair.has_arrived(Kind.SERVICE, name) for name in "cdefghij")
-
-
-MAINTENANCE = check_of("a", CRITICAL, "_service_maintenance:")
-NEVER_HEALTHY = {
-    "new instance": ([], check_of("a", CRITICAL), service("a")),
-    "new instance on a failing node": ([], check("node", CRITICAL), service("a")),
-    "recovery": ([check_of("a", CRITICAL), service("a")], MAINTENANCE, check_of("a")),
-    "node's recovery": (
-        [check("node", CRITICAL), service("a")],
-        MAINTENANCE,
-        check("node", PASSING),
-    ),
-}
-"""The initial records, a check that then fails, and a write that must not arrive before it."""
-
-
-@pytest.mark.parametrize("output_bytes", [1, 20_000])
-@pytest.mark.parametrize("uses_tree", [False, pytest.param(True, marks=pytest.mark.slow)])
-@pytest.mark.parametrize("case", NEVER_HEALTHY)
-def test_external_instance_does_not_look_healthy_while_its_updated_check_is_in_the_backlog(
-    small_budget, monkeypatch, case, uses_tree, output_bytes
+@pytest.mark.parametrize("is_external", [False, True])
+def test_loop_of_small_writes_is_reported_and_delays_others_by_one_tick(
+    few_broadcasts, is_external, loop
 ):
-    monkeypatch.setattr(urgent, "URGENT_BURST", 0)
-    known, failing, dependent = NEVER_HEALTHY[case]
-    pair = Pair(is_external=True, uses_tree=uses_tree)
-    pair.put(*known)
-    pair.loop(lambda n: pair.put(service("loop", n, padding_bytes=500)), per_s=40)
-    pair.run(1)
-    others = [service(str(n), padding_bytes=200) for n in range(MANY)]
-    pair.put(failing, dependent, *others, replace(failing, output="x" * output_bytes))
-    pair.wait_for(*body_key(dependent)[1:], within_s=3)
-    pair.run(0.1)
-    assert pair.reader.shown.rows()["external:db", Kind.CHECK, failing.id].status == CRITICAL
-    assert not pair.has_arrived(Kind.SERVICE, others[-1].id)
+    pair = Pair(is_external=is_external, uses_tree=False)
+    pair.loop(lambda n: LOOPS[loop](pair, n), per_s=20)
+    pair.run(15)
+    assert len(pair.reported) == 1
+    pair.register("other")
+    pair.wait_for(Kind.SERVICE, "other", within_s=0.25)
+
+
+@pytest.mark.parametrize("is_external", [False, True])
+def test_host_with_short_jobs_and_a_heartbeat_is_not_reported(few_broadcasts, is_external):
+    def run_jobs(n):
+        pair.put(node_record("n0"), check_of(str(n), CRITICAL), service(str(n)))
+        pair.put(check_of(str(n - 1)), check_of(str(n - 5), CRITICAL))
+        pair.deregister(str(n - 5))
+        if n % 5 == 0:
+            pair.put(check_of("daemon", output=str(n)))
+
+    pair = Pair(is_external=is_external, uses_tree=False)
+    pair.loop(run_jobs, per_s=10)
+    pair.run(15)
+    assert (pair.is_delayed, pair.reported) == (True, [])
+
+
+def test_repeated_writes_within_the_budget_are_not_reported(pair):
+    pair.loop(lambda n: pair.put(service(str(n % 5), n)), per_s=20, at_once=20)
+    pair.run(15)
+    assert pair.reported == []
+
+
+@pytest.mark.parametrize(("period_s", "records"), [(0.5, 1), (30, 50)])
+def test_large_requests_are_reported_without_a_break_until_they_stop(pair, period_s, records):
+    def write(n):
+        pair.put(service(str(n % records), n, padding_bytes=60_000))
+
+    pair.loop(write, per_s=records / period_s, at_once=records)
+    pair.run(30 + 10 * period_s)
+    for _ in range(10):
+        pair.run(3)
+        assert pair.reported == [Busiest(service="web")]
+    pair.is_looping = False
+    pair.wait_for(within_s=3)
+    pair.run(15 + 2 * period_s)
+    assert pair.reported == []
 
 
 def test_long_output_of_a_new_external_instance_is_sent_only_once():
@@ -279,9 +217,11 @@ def test_stopping_writer_sends_its_backlog_at_once(small_budget):
     pair.rewrite_many()
     pair.run(2)
     pair.is_looping = False
-    assert not pair.has_arrived()
-    pair.writer.replica.lift_budget(now=pair.cluster.clock.now)
     pair.wait_for(within_s=0.3)
+    pair.register("last")
+    pair.writer.replica.lift_budget(now=pair.cluster.clock.now)
+    pair.register("very last")
+    pair.wait_for(within_s=0.05)
 
 
 def test_deployment_of_one_instance_after_another_is_never_delayed(pair, monkeypatch):
