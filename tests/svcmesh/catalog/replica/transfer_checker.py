@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
 from svcmesh.catalog.records import Body, CheckRecord, NodeId, ServiceRecord
-from svcmesh.catalog.replica.changes import CatalogEffect, OwnNode, RecordChanged
+from svcmesh.catalog.replica.changes import CatalogEffect, NodeRestarted, OwnNode, RecordChanged
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster
 from tests.svcmesh.catalog.replica.rows import RowId
 
@@ -26,15 +26,30 @@ class TransferChecker:
         self._healths: dict[tuple[NodeId, Instance], set[Health]] = defaultdict(set)
         self._undeleted: dict[NodeId, dict[RowId, list[Body]]] = defaultdict(dict)
         """The bodies that each existing record has had since it was created."""
+        self._outranking: dict[NodeId, int] = {}
+        """For a node that lost its epoch, the highest epoch of its earlier runs."""
+        self._agents = cluster.agents
         cluster.step_watchers.append(self._check)
 
     def note_writes(self, writer: Agent) -> None:
+        highest = max(run.epoch for run in self._agents if run.node_id == writer.node_id)
+        if writer.epoch < highest:
+            self._outranking[writer.node_id] = highest
         for instance, health in _healths(writer.own):
             self._healths[writer.node_id, instance].add(health)
         before = self._undeleted[writer.node_id]
         self._undeleted[writer.node_id] = {
             row: [*before.get(row, ()), body] for row, body in writer.own.items()
         }
+
+    def _may_be_earlier_run(
+        self, reader: Agent, node: NodeId, effects: Sequence[CatalogEffect]
+    ) -> bool:
+        """Return whether the reader has switched to a run that outranks a later one."""
+        return NodeRestarted(node) in effects and any(
+            version.origin.epoch <= self._outranking.get(node, 0)
+            for version in reader.replica.versions.of_nodes([node])
+        )
 
     def _check(self, reader: Agent, effects: Sequence[CatalogEffect]) -> None:
         changed: set[NodeId] = set()
@@ -44,7 +59,10 @@ class TransferChecker:
                     changed.add(node)
                     if new is None and node in reader.shown.names:
                         undeleted = self._undeleted[node].get((kind, id), ())
-                        assert old not in undeleted, f"{old} vanished on {reader.name}"
+                        is_excused = self._may_be_earlier_run(reader, node, effects)
+                        assert old not in undeleted or is_excused, (
+                            f"{old} vanished on {reader.name}"
+                        )
                 case _:
                     pass
         for node in changed:
