@@ -1,8 +1,8 @@
 """Chooses the agents that receive a catalog change. No I/O.
 
 `relay.py` implements the broadcast tree, `hub_relay.py` a server's forwarding past firewalls, and
-`newcomers.py` the first contact with a new peer. Delivery is best effort: `anti_entropy.py` repairs
-any gaps.
+`newcomers.py` the first contact with a new peer. Delivery is best effort: `gaps.py` and
+`anti_entropy.py` repair what is lost.
 """
 
 from collections.abc import Callable, Sequence
@@ -66,16 +66,16 @@ class Delivery:
         *,
         name: str,
         send: Callable[[Sequence[str], CatalogMessage], None],
-        on_tree_pages: Callable[[Sequence[Page], float], None],
+        on_tree_pages: Callable[[str | None, Sequence[Page], float], None],
         on_direct_broadcast: Callable[[float], None],
         now: float,
         rng: Random,
     ) -> None:
         """Start without hubs or dependents, until `use_topology` is called.
 
-        Messages go out through `send(peers, message)`. `on_tree_pages(pages, now)` receives the
-        pages that come down the tree. `on_direct_broadcast(now)` is called for each broadcast that
-        its recipients do not acknowledge.
+        Messages go out through `send(peers, message)`. `on_tree_pages(sender, pages, now)` receives
+        the pages that come down the tree. `on_direct_broadcast(now)` is called for each broadcast
+        that its recipients do not acknowledge.
         """
         self._config, self._state, self._bindings = config, state, bindings
         self._name, self._rng = name, rng
@@ -161,6 +161,16 @@ class Delivery:
         if topology.dependents and topology.hubs and not topology.is_hub:
             return [peer for peer in peers if peer not in topology.dependents]
         return peers
+
+    def source_of(self, sender: str | None, writer: NodeId) -> str | None:
+        """Return the peer to ask for the records before a broadcast page, if there is one.
+
+        The root of the tree has no `sender`. It asks the writer, or past a firewall a server.
+        """
+        source = sender or self._bindings.name_of(writer)
+        if sender is None and not (source and self._topology.has_path(source)):
+            source = next(iter(self._topology.hubs), None)
+        return source if source and self._bindings.is_peer(source) else None
 
     def _update_tree(self, name: str) -> None:
         relay = self.tree_relay

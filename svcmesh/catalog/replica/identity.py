@@ -73,6 +73,11 @@ class Bindings:
         """Return the node ID that a known member claims."""
         return self._claims[name].node_id
 
+    def name_of(self, node_id: NodeId) -> str | None:
+        """Return the member that the node ID is bound to, if any."""
+        holder = self._by_id.get(node_id)
+        return None if holder is None else holder.name
+
     def is_peer(self, name: str) -> bool:
         """Return whether `name` is another alive member that replicates the catalog."""
         claim = self._claims.get(name)

@@ -119,7 +119,8 @@ class TreeRelay:
     """One agent's part in the tree broadcast.
 
     Messages go out through `send(peers, message)`. Pages that travel down are passed to
-    `deliver(pages, now)`, possibly more than once.
+    `deliver(sender, pages, now)`, possibly more than once. `sender` is None if this agent has
+    started their way down.
     """
 
     def __init__(
@@ -129,7 +130,7 @@ class TreeRelay:
         name: str,
         peers: Callable[[], Sequence[str]],
         send: Callable[[Sequence[str], CatalogMessage], None],
-        deliver: Callable[[Sequence[Page], float], None],
+        deliver: Callable[[str | None, Sequence[Page], float], None],
         now: float,
         rng: Random,
     ) -> None:
@@ -214,7 +215,7 @@ class TreeRelay:
         # Ancestors at `depth` or deeper are unknown to the sender, so send them a copy.
         if skipped := self.tree.ancestors(self._name)[depth:]:
             self._send(skipped, Pages(message.pages, is_answer=False))
-        self._accept(message.pages, depth, now)
+        self._accept(peer, message.pages, depth, now)
 
     def handle_ack(self, peer: str, ack: Ack, *, now: float) -> None:
         """Record that `peer` has received a packet.
@@ -267,7 +268,7 @@ class TreeRelay:
             left = max(0, len(queue) - PAGES_PER_STEP)
             while len(queue) > left:
                 if parent is None:
-                    self._accept(queue.take_packet(), 0, now)
+                    self._accept(None, queue.take_packet(), 0, now)
                 else:
                     self._start_transfer([parent], queue.take_packet(), None, now)
         if any(self._queues.values()):
@@ -290,11 +291,11 @@ class TreeRelay:
 
     # -- down -------------------------------------------------------------------------------
 
-    def _accept(self, pages: tuple[Page, ...], depth: int, now: float) -> None:
+    def _accept(self, sender: str | None, pages: tuple[Page, ...], depth: int, now: float) -> None:
         self._forward(self._name, depth, pages, now, bypassed=None)
         for page in pages if self._awaiting_echo else ():
             self._awaiting_echo.pop(_identity(page), None)
-        self._deliver(pages, now)
+        self._deliver(sender, pages, now)
 
     def _forward(
         self,
@@ -320,7 +321,7 @@ class TreeRelay:
         self._forwarded[key] = None
         if self._name in children:
             children.remove(self._name)
-            self._accept(pages, depth + 1, now)
+            self._accept(None, pages, depth + 1, now)
         self._start_transfer(children, pages, depth + 1, now, bypassed=bypassed)
 
     def _bypass_child(self, transfer: _Transfer, now: float) -> None:

@@ -37,6 +37,9 @@ class DelayedLogs:
     def note(self, page: Page, *, now: float) -> bool:
         """Handle a broadcast page. Return True if it has a `Delay` that was not seen before."""
         delay, key = page.delay, (page.is_external, page.origin)
+        if delay is None and (log := self._logs.get(key)) is not None:
+            # The delay has ended, so it does not explain a gap before this page.
+            log.sent_through = max(log.sent_through, page.needs)
         if delay is None or (identity := hash((key, delay.number))) in self._seen:
             return False
         self._seen[identity] = None

@@ -55,7 +55,7 @@ class Pool:
             name=name,
             peers=lambda: [peer for peer in NAMES if peer != name],
             send=lambda peers, message: self._send(name, peers, message),
-            deliver=lambda pages, _now: self._deliver(name, pages),
+            deliver=lambda _sender, pages, _now: self._deliver(name, pages),
             now=0.0,
             rng=Random(name),
         )

@@ -46,7 +46,7 @@ class Agent:
             name=name,
             peers=lambda: ["helper"],
             send=self._send,
-            deliver=lambda pages, _: self.delivered.extend(one.through for one in pages),
+            deliver=lambda _sender, pages, _: self.delivered.extend(one.through for one in pages),
             now=0.0,
             rng=Random(1),
         )

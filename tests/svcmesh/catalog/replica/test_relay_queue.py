@@ -27,7 +27,7 @@ def test_full_queue_drops_changes_and_accepts_more_once_it_is_sent(
         name="root",
         peers=list,
         send=lambda _peers, _message: None,
-        deliver=lambda pages, _now: delivered.extend(each.through for each in pages),
+        deliver=lambda _sender, pages, _now: delivered.extend(each.through for each in pages),
         now=0.0,
         rng=Random(1),
     )
