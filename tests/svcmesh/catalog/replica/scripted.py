@@ -54,12 +54,15 @@ def announcement(node, through, *, epoch=1):
 class Agent:
     """A replica whose peers have their names as node IDs, and answer `Compare` with `replies`."""
 
-    def __init__(self, peers="ab", *, is_synced=True, known=(), servers=(), **settings):
+    def __init__(
+        self, peers="ab", *, is_synced=True, known=(), servers=(), is_server=False, **settings
+    ):
         self.now, self.effects, self.sent, self.shown = 0.0, [], [], Shown()
         self.replies, self.peer_ahead_ms = dict.fromkeys(peers, Same()) if is_synced else {}, 0
         self.replica = Replica(
             ReplicaConfig(**settings), name="own", node_id=OWN.node_id, epoch=OWN.epoch,
-            expects_peers=True, known=known, servers=servers, now=0.0, rng=Random(1),
+            expects_peers=True, known=known, servers=servers, is_server=is_server, now=0.0,
+            rng=Random(1),
         )  # fmt: skip
         for peer in peers:
             self.join(peer)
