@@ -69,6 +69,9 @@ class Inbox:
     def is_lagging(self) -> bool:
         return self._overloads.length_s(now=self._loop.time()) >= LAGGING_S
 
+    def has_backlog(self) -> bool:
+        return bool(self._queues)
+
     def receive(self, payload: bytes, source: Address, reply: Reply | None) -> None:
         if len(payload) <= TINY_BYTES_MAX:
             self._handle(payload, source, reply)

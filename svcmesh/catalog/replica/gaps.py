@@ -24,6 +24,7 @@ REORDERING_S: Final = 0.005
 NEXT_PAGE_S: Final = 0.05
 """How long to wait for the next page of a batch, if the earlier ones cannot be shown without it."""
 WAIT_S_MAX: Final = 1.0
+"""A gap that cannot be requested for about this long is left to anti-entropy."""
 TREE_REQUESTS: Final = 4
 """A parent in the tree may have the same gap, and does not pass on what it fetches."""
 GAPS_MAX: Final = 64
@@ -49,6 +50,8 @@ class Gaps:
         anti_entropy: AntiEntropy,
         source_of: Callable[[str | None, NodeId], str | None],
     ) -> None:
+        self.has_backlog: Callable[[], bool] = lambda: False
+        """Whether broadcasts wait in the inbox. They may fill a gap, and a reply would add work."""
         self._state, self._anti_entropy, self._source_of = state, anti_entropy, source_of
         self._gaps: BoundedDict[tuple[bool, Origin], _Gap] = BoundedDict(GAPS_MAX)
 
@@ -76,6 +79,8 @@ class Gaps:
 
     def handle_timer(self, *, now: float) -> None:
         """Request the gaps that are due, in one message for each peer."""
+        if not self._gaps:
+            return
         due = [(key, gap) for key, gap in self._gaps.items() if now >= gap.due_at]
         wanted: defaultdict[str, list[Summary]] = defaultdict(list)
         for key, gap in due:
@@ -85,7 +90,7 @@ class Gaps:
                 del self._gaps[key]
                 continue
             version = Summary(is_external, origin, gap.through, 0, 0, 0)
-            if self._anti_entropy.may_fetch(peer, version, now=now):
+            if not self.has_backlog() and self._anti_entropy.may_fetch(peer, version, now=now):
                 wanted[peer].append(version)
                 gap.requests_left -= 1
             gap.wait_s *= 2

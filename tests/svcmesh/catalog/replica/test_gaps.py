@@ -100,6 +100,15 @@ def test_records_of_a_starting_host_are_left_to_anti_entropy(agent, hidden):
     assert requests(agent) == []
 
 
+@pytest.mark.parametrize(("busy_s", "expected"), [(0.1, [("a", 1)]), (2, [])])
+def test_busy_agent_asks_later_and_a_lagging_one_relies_on_anti_entropy(agent, busy_s, expected):
+    idle_at = agent.now + busy_s
+    agent.replica.wait_for_inbox(lambda: agent.now < idle_at)
+    agent.receive(broadcast(write(3)))
+    assert requests(agent, busy_s) == []
+    assert requests(agent, busy_s) == expected
+
+
 def test_syncing_agent_does_not_ask():
     agent = Agent(is_synced=False)
     agent.receive(broadcast(write(1), write(3)))
