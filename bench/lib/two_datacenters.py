@@ -23,6 +23,7 @@ from typing import Any
 SERVERS, CLIENTS = 3, 2
 NAMES = ("dc1", "dc2")
 NETWORK = "10.80"
+THIRD_ADDRESS = f"{NETWORK}.3.1"
 
 
 def run(command: str, **options: Any) -> None:  # noqa: ANN401 -- passed to subprocess.run
@@ -132,21 +133,39 @@ class TwoDataCenters:
             is_server = place <= SERVERS
             name = f"{dc.name}-{'s' if is_server else 'c'}{place}"
             address = f"{NETWORK}.{number}.{place}"
-            flags = [
-                *("agent", "-node", name, "-datacenter", dc.name),
-                *("-bind", address, "-client", address, "-data-dir", str(self._folder / name)),
-                *("-retry-join", f"{NETWORK}.{number}.1", "-retry-interval", "1s"),
-            ]
+            flags = ["-retry-join", f"{NETWORK}.{number}.1", "-retry-interval", "1s"]
             if is_server:
                 flags += ["-server", f"-bootstrap-expect={SERVERS}"]
                 # One address is enough: the servers find each other.
                 flags += ["-retry-join-wan", f"{NETWORK}.{3 - number}.1"]
                 flags += ["-retry-interval-wan", "1s"]
-            if self._tls:
-                flags += ["-config-file", str(self._folder / f"{dc.name}-{is_server}.json")]
-            command = ["ip", "netns", "exec", dc.namespace, *self._program, *flags]
-            agent = Agent(command, name, address, self._folder / f"{name}.log")
+            agent = self._new_agent(dc, name, address, flags)
             (dc.servers if is_server else dc.clients).append(agent)
+
+    def _new_agent(self, dc: DataCenter, name: str, address: str, flags: list[str]) -> Agent:
+        command = [
+            *("ip", "netns", "exec", dc.namespace, *self._program),
+            *("agent", "-node", name, "-datacenter", dc.name, *flags),
+            *("-bind", address, "-client", address, "-data-dir", str(self._folder / name)),
+            *("-hcl", "disable_update_check = true"),
+        ]
+        if self._tls:
+            command += ["-config-file", str(self._folder / f"{dc.name}-{'-server' in flags}.json")]
+        return Agent(command, name, address, self._folder / f"{name}.log")
+
+    @contextlib.contextmanager
+    def third_datacenter(self) -> Iterator[Agent]:
+        """Run the only server of dc3, on dc1's side of the link."""
+        local = self.dcs[0]
+        flags = ["-server", "-bootstrap", "-retry-join-wan", local.servers[0].address]
+        server = self._new_agent(DataCenter("dc3", local.namespace), "dc3-s1", THIRD_ADDRESS, flags)
+        server.start()
+        try:
+            path = "/v1/status/leader?dc=dc3"
+            until(lambda: all(one.http(path) for one in local.agents), 60.0, "dc3 has joined")
+            yield server
+        finally:
+            server.kill()
 
     def start(self) -> None:
         """Start the link and all agents, and wait until both datacenters are federated.
@@ -183,11 +202,11 @@ class TwoDataCenters:
 
     def _make_certificates(self) -> None:
         run(shlex.join([*self._program, "tls", "ca", "create"]), cwd=self._folder)
-        for dc in self.dcs:
+        for name in *NAMES, "dc3":
             for role in ("server", "client"):
-                command = [*self._program, "tls", "cert", "create", f"-{role}", "-dc", dc.name]
+                command = [*self._program, "tls", "cert", "create", f"-{role}", "-dc", name]
                 run(shlex.join(command), cwd=self._folder)
-                stem = self._folder / f"{dc.name}-{role}-consul-0"
+                stem = self._folder / f"{name}-{role}-consul-0"
                 settings = {
                     "ca_file": str(self._folder / "consul-agent-ca.pem"),
                     "cert_file": f"{stem}.pem",
@@ -196,7 +215,7 @@ class TwoDataCenters:
                     "verify_outgoing": True,
                     "verify_server_hostname": True,
                 }
-                path = self._folder / f"{dc.name}-{role == 'server'}.json"
+                path = self._folder / f"{name}-{role == 'server'}.json"
                 path.write_text(json.dumps(settings))
 
     @contextlib.contextmanager
@@ -214,10 +233,17 @@ class TwoDataCenters:
                     run(f"ip -n {dc.namespace} address add {address} dev eth0")
                 run(f"ip -n {dc.namespace} link set eth0 up")
                 run(f"ip -n {self._wire} link set {dc.name} up promisc on")
+            run(f"ip -n {self.dcs[0].namespace} address add {THIRD_ADDRESS}/16 dev eth0")
             yield
         finally:
             for name in (self._wire, *(dc.namespace for dc in self.dcs)):
                 subprocess.run(["ip", "netns", "delete", name], check=False)
+
+    def link_bytes(self) -> int:
+        """Return how many bytes have crossed the link, in both directions."""
+        command = shlex.split(f"ip -n {self._wire} -json -stats link show {NAMES[0]}")
+        stats = json.loads(subprocess.check_output(command))[0]["stats64"]
+        return int(stats["rx"]["bytes"] + stats["tx"]["bytes"])
 
     def cut(self) -> None:
         """Drop all traffic between the datacenters until `restore_link` is called."""

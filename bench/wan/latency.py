@@ -2,6 +2,7 @@
 
     python -m bench.wan.latency                      # all parts, about five minutes; requires root
     python -m bench.wan.latency --tls --parts reads
+    python -m bench.wan.latency --bin consul --parts overlap,traffic,silence
 
 The parts and their expected results:
 
@@ -12,6 +13,11 @@ The parts and their expected results:
 - `reads`: `--reads` catalog and KV reads in dc2 succeed while servers are killed with SIGKILL and
   restarted one at a time. Concurrent writes each create a key, which must exist exactly once if the
   write succeeded, not at all if it failed, and at most once if the outcome is unknown.
+- `overlap`: a lookup that starts while another is in flight takes at most 1.2 round trips.
+- `traffic`: a change of a service with 300 instances costs at most 3.5 times as many bytes on the
+  link if all agents use the service as if one does.
+- `silence`: within 4 s after the link is cut, a prepared query and a routing policy that used dc2
+  return a third datacenter. Run this part last.
 
 The exit status is 1 if any expectation is not met.
 """
@@ -20,6 +26,7 @@ import argparse
 import base64
 import json
 import random
+import shutil
 import socket
 import statistics
 import subprocess
@@ -36,6 +43,7 @@ from typing import Any
 from uuid import uuid4
 
 from bench.lib.two_datacenters import Agent, TwoDataCenters, until
+from bench.wan.discovery import measure_overlap, measure_silence, measure_traffic
 
 FRESH_NAMES = 40
 DNS_EVERY_S = 0.005
@@ -143,7 +151,7 @@ def measure_cut(dcs: TwoDataCenters, seconds: float) -> Result:
         while not stopped.wait(0.05):
             for name in ("remote", f"unknown{random.randrange(1000)}"):
                 try:
-                    answer = client.dig(f"{name}.service.dc2.svcmesh", timeout_s=4.0)
+                    answer = client.dig(f"{name}.service.dc2.svcmesh")
                     counted[f"{name[:7]} rcode {answer.rcode}"] += 1
                 except OSError:
                     counted[f"{name[:7]} silent"] += 1
@@ -314,14 +322,14 @@ def main() -> None:
     parser.add_argument("--bin", default=".venv/bin/svcmesh")
     parser.add_argument("--rtt", type=float, default=60.0, help="round-trip time in ms")
     parser.add_argument("--tls", action="store_true")
-    parser.add_argument("--parts", default="dns,cut,reads")
+    parser.add_argument("--parts", default="dns,overlap,traffic,cut,reads,silence")
     parser.add_argument("--cut", type=float, default=120.0, help="seconds")
     parser.add_argument("--reads", type=int, default=10_000)
     parser.add_argument("--prefix", default="dcs", help="network namespace name prefix")
     parser.add_argument("--inside", help=argparse.SUPPRESS)
     options = parser.parse_args()
     folder = Path(options.inside or tempfile.mkdtemp(prefix="datacenters-"))
-    program = str(Path(options.bin).absolute())
+    program = str(Path(shutil.which(options.bin) or options.bin).absolute())
     dcs = TwoDataCenters(
         program, folder, prefix=options.prefix, rtt_ms=options.rtt, tls=options.tls
     )
@@ -335,6 +343,9 @@ def main() -> None:
         "dns": lambda: measure_dns(dcs),
         "reads": lambda: measure_reads(dcs, options.reads),
         "cut": lambda: measure_cut(dcs, options.cut),
+        "overlap": lambda: measure_overlap(dcs),
+        "traffic": lambda: measure_traffic(dcs),
+        "silence": lambda: measure_silence(dcs),
     }
     results: Result = {"tls": options.tls, "rtt_ms": options.rtt, "logs": str(folder)}
     try:
