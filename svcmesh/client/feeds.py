@@ -151,9 +151,11 @@ class Feed:
             async with asyncio.timeout_at(self._started_at + timeout_s):
                 await self._has_response.wait()
         except TimeoutError:
+            failure = self._watch.failure
+            cause = "" if failure is None else f"; the last request to the agent failed: {failure}"
             raise DeadlineExceededError(
-                f"no response for service {self._service} within {timeout_s:g} s"
-            ) from self._watch.failure
+                f"no response for service {self._service} within {timeout_s:g} s{cause}"
+            ) from failure
         self._check_running()
         if self._rejection is not None:
             raise self._rejection.with_traceback(None)

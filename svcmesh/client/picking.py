@@ -301,6 +301,8 @@ class Picker:
         cause = "" if failure is None else f"; the last request to the agent failed: {failure}"
         if acl_warning := self._acl_warning():
             cause += f"; {acl_warning}"
+        if "." in self._service:
+            cause += "; to select a tag or datacenter, pass a ServiceQuery instead of a DNS name"
         return f"no {subject} is available{cause}"
 
     def _start_call(self, record: _Record) -> int:

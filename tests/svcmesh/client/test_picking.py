@@ -327,3 +327,10 @@ def test_rare_failures_of_untracked_calls_are_not_consecutive(
         clock.now += pause_s
         subject.fail(subject.pick(avoid=[B]))
     assert subject.stats()[0].failures == expected
+
+
+@pytest.mark.parametrize("service", ["db", "replica.db"])
+def test_error_suggests_a_service_query_only_for_a_name_with_a_dot(service):
+    with pytest.raises(NoInstanceError) as caught:
+        Picker(service=service).pick()
+    assert ("ServiceQuery" in str(caught.value)) is ("." in service)
