@@ -95,7 +95,7 @@ def wait_until(is_done: Callable[[], bool]) -> bool:
     return True
 
 
-def expect(sentence: str, *, left: Instances, right: Instances) -> None:
+def expect(sentence: str, *, left: Instances, right: Instances, end: str = "\n") -> None:
     """Wait until both agents of each side give the expected answers, and print those."""
     print(f"\n{sentence}")
     started_at = time.monotonic()
@@ -120,7 +120,7 @@ def expect(sentence: str, *, left: Instances, right: Instances) -> None:
         for service in instances:
             name, answer = f"{service}.service.consul", answers[SIDES[side][0], service]
             print(f"   {side:6} dig {name:22} {answer}")
-    print(f"   after {time.monotonic() - started_at:.1f} s")
+    print(f"   after {time.monotonic() - started_at:.1f} s", end=end)
 
 
 def wait_for_failures() -> None:
@@ -130,8 +130,11 @@ def wait_for_failures() -> None:
         failed = output_of(hosts[0], *SVCMESH, "members", "-status=failed").split()
         return all(host in failed for host in CLIENTS if host not in hosts)
 
+    print("and each declares the other failed after a further ", end="")
+    started_at = time.monotonic()
     if not wait_until(lambda: all(map(has_failed_other_side, SIDES.values()))):
         sys.exit("The sides have not declared each other failed.")
+    print(f"{time.monotonic() - started_at:.1f} s")
 
 
 def expect_equal_catalogs(sentence: str) -> None:
@@ -160,7 +163,11 @@ def demonstrate() -> None:
     for host in CLIENTS:
         start_agent(host, web, f"-retry-join={ADDRESSES[SERVER]}", "-retry-interval=1s")
     both = {"consul": (SERVER,), "web": CLIENTS}
-    expect("1. One server (consul) starts, and two web hosts on each side.", left=both, right=both)
+    expect(
+        "1. One server starts, and two web hosts on each side. DNS lists servers as consul.",
+        left=both,
+        right=both,
+    )
 
     server.kill()
     both = {"consul": (), "web": CLIENTS}
@@ -171,9 +178,10 @@ def demonstrate() -> None:
         "3. The network splits, and each side keeps only the hosts that it can reach.",
         left={"web": SIDES["left"]},
         right={"web": SIDES["right"]},
+        end=", ",
     )
-
     wait_for_failures()
+
     run(*on("a2"), *SVCMESH, "services", "register", "-name=api", "-port=9000")
     run(*on("b2"), *SVCMESH, "services", "register", "-name=db", "-port=5432")
     expect(
@@ -204,8 +212,11 @@ def run_in_namespaces() -> int:
     unshare += ["--kill-child"] if is_root else ["--kill-child", "--map-root-user"]
     probe = subprocess.run([*unshare, "true"], env=environment, capture_output=True, text=True)
     if probe.returncode:
-        advice = "run it outside a container" if is_root else "run `sudo make partition`"
-        sys.exit(f"This demo cannot create its namespaces ({probe.stderr.strip()}), so {advice}.")
+        sys.exit(
+            f"This demo cannot create its namespaces ({probe.stderr.strip()}). Run it outside a "
+            "container, and as root if user namespaces are disabled: `sudo make partition`. "
+            "Step 8 of docs/start/tutorial.md kills a server without any namespace."
+        )
     return subprocess.call([*unshare, sys.executable, "-u", __file__, INSIDE_FLAG], env=environment)
 
 
