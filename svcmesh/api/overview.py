@@ -23,7 +23,12 @@ from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.cluster.lan.servers import ServerLiveness
 from svcmesh.cluster.wan.health import DcHealth
-from svcmesh.diagnostics.cluster_summary import count_instances, last_backup_utc, with_failures
+from svcmesh.diagnostics.cluster_summary import (
+    count_instances,
+    last_backup_utc,
+    queries_failing_over,
+    with_failures,
+)
 from svcmesh.diagnostics.detectors.backups import SERVICE as BACKUPS
 from svcmesh.diagnostics.detectors.store import StoreFacts
 from svcmesh.diagnostics.failed_nodes import SEPARATE_MAX
@@ -111,6 +116,7 @@ async def _overview(call: Call) -> Response:
     problems, listed = await list_problems(call, found)
     facts = await components.findings.recent_facts()
     instances = await run_sliced(count_instances(components.view, acl_filter))
+    failing_over = await run_sliced(queries_failing_over(components.view, acl_filter))
     single = [
         name for name, count in instances.items() if count == 1 and name not in BUILT_IN_SERVICES
     ]
@@ -136,6 +142,7 @@ async def _overview(call: Call) -> Response:
         "Each": with_failures(view, islice(instances.items(), SERVICES_SHOWN))
         if is_healthy
         else [],
+        "QueriesFailingOver": failing_over[:SERVICES_SHOWN],
         "Store": _store_json(facts.store, acl_filter),
         "Datacenters": [_datacenter_json(dc) for dc in facts.datacenters],
         "BackupAt": optional_timestamp(last_backup_utc(view, acl_filter)),

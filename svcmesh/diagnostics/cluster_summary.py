@@ -12,6 +12,8 @@ from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.detectors.backups import SERVICE as BACKUPS
+from svcmesh.queries.failover import has_failover
+from svcmesh.queries.selection import Selection
 
 STEP: Final = 200
 """Number of services to count before yielding to the event loop."""
@@ -40,6 +42,26 @@ def count_instances(
         if visible := len(rows) if is_visible is None else sum(map(is_visible, rows)):
             found[name] = visible
     return found
+
+
+def queries_failing_over(
+    view: CatalogView, result_filter: ResultFilter
+) -> Generator[None, None, list[str]]:
+    """List the visible prepared queries that have a name, a failover and no local instance."""
+    found = []
+    for row in tuple(view.queries):
+        yield
+        query = row.record
+        if row.is_template or not (query.name and has_failover(query)):
+            continue
+        selection = Selection.of(query)
+        instances = view.service_rows(selection.service)
+        if any(one.is_shown and selection.matches(one) for one in instances):
+            continue
+        may_read = result_filter.queries
+        if (may_read is None or may_read(row)) and result_filter.service(query.service):
+            found.append(query.name)
+    return sorted(found)
 
 
 def with_failures(view: CatalogView, instances: Iterable[tuple[str, int]]) -> list[ServiceCount]:

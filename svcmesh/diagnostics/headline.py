@@ -81,7 +81,10 @@ def _describe_lookup_name(groups: Sequence[Sequence[Problem]]) -> str:
         return ""
     # The summary names a failed node, but not a zone or any other cause.
     first = groups[0][0]
-    return roots[0].summary if first is roots[0] or first.is_host_up is not None else ""
+    if first is not roots[0] and first.is_host_up is None:
+        return ""
+    effects = [one for one in outages if one is not roots[0]]
+    return roots[0].summary + (f", taking down {_names(effects)}" if effects else "")
 
 
 def _describe_groups(groups: Sequence[Sequence[Problem]]) -> str:

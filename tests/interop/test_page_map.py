@@ -130,7 +130,7 @@ def places(page):
 
 def test_hosts_are_grouped_by_zone_and_the_leader_is_marked(visit):
     page = visit()
-    wait_for_tile(page, "server", "server, leader, alive")
+    wait_for_tile(page, "server", "server, leader, healthy")
     wait_for_tile(page, HOSTILE, "unknown, has no agent and no health check")
     assert groups(page) == [["a", "server", "app-1"], ["b", "app-2", "app-3"], ["No zone", HOSTILE]]
 
@@ -193,7 +193,7 @@ def test_narrow_token_sees_only_its_hosts_and_not_the_failing_service(cluster, v
     token = cluster.put(cluster.server, "acl/token", Policies=[{"Name": "narrow"}])["SecretID"]
     wait_until(lambda: cluster.app1.http("/v1/catalog/nodes", token=token), what="the token works")
     page = visit("dc1/nodes", token)
-    assert tiles(page) == {name: f"{name}, alive" for name in ("app-1", "app-2", "app-3")}
+    assert tiles(page) == {name: f"{name}, healthy" for name in ("app-1", "app-2", "app-3")}
     cluster.put(cluster.app2, "agent/check/pass/service:db")
 
 
@@ -215,7 +215,7 @@ def test_remote_datacenter_is_drawn_even_if_it_runs_the_previous_release(browser
     with killed_on_exit(new, old):
         wait_until(lambda: new.http("/v1/catalog/nodes?dc=dc2"), what=old.output)
         page = browser.open(f"http://{new.address}:8500/ui/dc2/nodes")
-        wait_for_tile(page, "old", "alive")
+        wait_for_tile(page, "old", "healthy")
         assert groups(page) == [["c", "old"]]
         assert page.errors == []
         page.close()
@@ -223,7 +223,7 @@ def test_remote_datacenter_is_drawn_even_if_it_runs_the_previous_release(browser
 
 def test_silent_host_turns_suspected_then_failed_in_place(cluster, visit):
     page = visit()
-    wait_for_tile(page, "app-3", "alive")
+    wait_for_tile(page, "app-3", "healthy")
     before = places(page)
     cluster.app3.process.send_signal(signal.SIGSTOP)
     for verdict, state in (("suspected by", "suspected"), ("declared failed by", "failed")):

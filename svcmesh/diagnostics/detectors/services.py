@@ -462,7 +462,7 @@ class CatalogProblems:
             text = "fails and recovers repeatedly" if row is None else "is flapping"
         elif is_serf_check(check):
             verdict = self._verdict(node.name, self._result_filter).text
-            text = verdict if row is None else f"{SILENT}: {verdict}"
+            text = verdict if row is None else f"{SILENT} ({verdict})"
         elif is_maintenance(record.id):
             text = record.notes or "no reason given"
             if row is not None:

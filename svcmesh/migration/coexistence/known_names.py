@@ -28,4 +28,5 @@ def known_names(view: CatalogView, changes: ChangeLog, resource: Resource) -> It
 def _services(view: CatalogView, changes: ChangeLog) -> Iterator[str]:
     yield from view.service_tags()
     yield from (row.record.service for row in view.routing)
+    yield from (row.record.service for row in view.queries)
     yield from (change.service for change in changes.latest())

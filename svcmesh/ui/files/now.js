@@ -58,6 +58,7 @@ export function view(context, values) {
           h("span", { "aria-live": "polite" }, summary(overview), zoneSince(overview.Problems[0])),
         ]),
         cluster(overview, isHealthy),
+        queryFailovers(dc, overview.QueriesFailingOver),
         isHealthy
           ? figures(dc, overview)
           : [timeline(dc, shown, overview.Changes), chips(overview.Counts, query, redraw)],
@@ -115,6 +116,14 @@ function cluster(overview, isHealthy) {
     h("span", agreement(overview)),
     overview.SeesAll ? null : h("span", "Filtered by ACLs"),
   );
+}
+
+/** Name the prepared queries that use their failover. That is no problem, because it may be intended. */
+function queryFailovers(dc, names) {
+  if (!names?.length) return null;
+  const link = (name) => h("a", { href: `${to(dc, "queries")}?filter=${encodeURIComponent(name)}` }, `${name}.query`);
+  const text = names.length > 1 ? " have no local instance, and use their failovers" : " has no local instance, and uses its failover";
+  return h("div.cluster", h("span", some(names, link), text));
 }
 
 /** Render the servers as dots, which are green only while the store can tolerate a failure. */

@@ -12,7 +12,7 @@ export const HOST_STATES = {
   maintenance: "in maintenance",
   unknown: "unknown",
   left: "left",
-  alive: "alive",
+  alive: "healthy",
 };
 
 /** Return a host's state. One that only a later release knows is unknown. */

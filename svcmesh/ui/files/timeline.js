@@ -26,6 +26,15 @@ export function timeline(dc, entries, changes) {
 /** Return when an entry's first problem began, or NaN if that is unknown. */
 const startOf = ({ all }) => Math.min(...all.map((one) => Date.parse(one.Since)));
 
+const WORST_FIRST = ["outage", "degraded", "flapping", "warning"];
+
+/** Return the severity of an entry's worst current problem, so that a cause has its effect's color. */
+function worstOf({ one, then }) {
+  const current = [one, ...then.map((effect) => effect.one)].filter((each) => !each.isOver);
+  const worst = WORST_FIRST.find((severity) => current.some((each) => each.Severity === severity));
+  return worst ?? current[0]?.Severity ?? "over";
+}
+
 function render(dc, rows, changes) {
   const end = now();
   const starts = rows.map(startOf).filter((ms) => end - ms < RECENT_MS);
@@ -40,7 +49,7 @@ function render(dc, rows, changes) {
 
   const problem = (row) => {
     const { one, all } = row;
-    const [start, severity] = [startOf(row), one.isOver ? "over" : one.Severity];
+    const [start, severity] = [startOf(row), worstOf(row)];
     const isOnAxis = start >= begin;
     const name = all.length > 1 ? count(all.length, one.Subject) : one.Name || (one.Subject === "node" ? count(one.CauseCount, "node") : one.Subject);
     return lane(

@@ -38,7 +38,7 @@ export const serviceProblems = memoize((overview) => {
   const bySeverity = (one, other) => RANKS.indexOf(one.Severity) - RANKS.indexOf(other.Severity);
   for (const one of problems.filter(isOwn).sort(bySeverity)) {
     const [cause] = one.Causes;
-    const reason = cause ? `: ${[cause.Node, summarizeOutput(cause.Text)].filter(Boolean).join(": ")}` : "";
+    const reason = cause ? ` · ${[cause.Node, summarizeOutput(cause.Text)].filter(Boolean).join(": ")}` : "";
     note(serviceOf(one.Subject, one.Name), one, one.Text + reason);
   }
   for (const one of problems) {

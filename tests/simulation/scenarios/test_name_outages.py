@@ -109,3 +109,18 @@ def test_outage_in_another_datacenter_starts_with_the_first_failed_lookup(cluste
     assert headline == "db.service.dc2 is down: dc2 has no healthy instance"
     failure = t1.get("agent/doctor")["Details"][0]
     assert abs((time_of(outage) - time_of(failure)).total_seconds()) < 10
+
+
+def test_overview_names_what_a_primary_takes_down_and_the_queries_that_fail_over(cluster):
+    s1, c1, c2 = start(cluster)
+    c2.register("orders", 80, Check={"CheckID": "orders", "TTL": "1h", "Status": "passing"})
+    service = {"Service": "db", "Tags": ["primary"], "Failover": {"NearestN": 1}}
+    s1.post("query", {"Name": "anywhere", "Service": service})
+    ask(cluster, s1, "primary.db.service")
+    assert s1.get("agent/overview")["QueriesFailingOver"] == []
+
+    c1.kill()
+    c2.put("agent/check/fail/orders?note=cannot+resolve+primary.db.service.consul")
+    headline, _ = ask(cluster, s1, "primary.db.service")
+    assert headline == "primary.db is down: c1 failed, taking down orders"
+    assert s1.get("agent/overview")["QueriesFailingOver"] == ["anywhere"]

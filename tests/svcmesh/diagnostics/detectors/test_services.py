@@ -82,7 +82,7 @@ def test_failed_node_and_service_that_ran_only_there_are_separate_problems(world
     ]
     node, service = detect(world)
     assert service.under == node.ref
-    assert service.causes[0].text == "does not answer: n2 is silent"
+    assert service.causes[0].text == "does not answer (n2 is silent)"
     assert (node.causes[0].text, node.services) == ("n2 is silent", ("db", "web"))
     assert service.since_utc == node.since_utc == world.now_utc - 1
 
