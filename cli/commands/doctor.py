@@ -85,7 +85,8 @@ def _print(client: Client, report: dict[str, Json]) -> None:
         print_lines([Line()])
     for note in report.get("Notes", ()):
         print_lines([Line(note), Line()])
-    if not report["HasServers"]:
+    # An agent that cannot join does not know whether its cluster has servers.
+    if not (report["HasServers"] or report.get("JoinFails")):
         print_lines([Line(NO_SERVERS), Line()])
     print_lines([Line(_summary(report["ProblemCount"], members, report["HiddenMembers"]))])
 

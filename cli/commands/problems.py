@@ -15,6 +15,7 @@ from .preceding import SHOWN, describe_preceding, lead_time, preceding_changes
 SEVERITY_COLUMNS: Final = 12
 CLIENT_LINES_MAX: Final = 5
 SERVICES_SHOWN: Final = 8
+NAMES_SHOWN: Final = 30
 MARGIN: Final = " " * 22
 """The width of the severity and time columns."""
 _COLORS: Final = {"outage": "red", "degraded": "yellow", "flapping": "yellow"}
@@ -63,7 +64,7 @@ def _entry_lines(entry: Entry) -> Iterator[Line]:
     yield Line(_headline(entry), margin, _COLORS.get(severity))
     details = [*_causes(entry)]
     if len(entry) > 1:
-        details.append(", ".join(sorted(problem["Name"] for problem in entry)))
+        details.append(join_truncated(sorted(problem["Name"] for problem in entry), NAMES_SHOWN))
     services = sorted({name for problem in entry for name in problem.get("Services", ())})
     if services and first["Subject"] == "node":
         details.append(f"affects {join_truncated(services, SERVICES_SHOWN)}")

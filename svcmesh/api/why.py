@@ -114,6 +114,7 @@ async def doctor(call: Call) -> Response:
         or problem.subject in (Subject.SERVICE, Subject.ROUTING, Subject.ZONE, Subject.NODE)
         for problem in problems
     )
+    pool = (await components.findings.recent_facts()).pool
     body = {
         "Node": components.config.node_name,
         "Summary": headline(problems),
@@ -130,6 +131,7 @@ async def doctor(call: Call) -> Response:
         "HiddenMembers": len(report.members) - len(members),
         # A cluster without servers is valid, so this is not a problem.
         "HasServers": components.upstream is not None or bool(components.store.known_servers()),
+        "JoinFails": pool is not None and bool(pool.lan_joins),
     }
     return await json_response(call, body)
 

@@ -97,6 +97,7 @@ async def test_the_doctor_reports_each_member_in_milliseconds(
         ],
         "HiddenMembers": 0,
         "HasServers": False,
+        "JoinFails": False,
     }
 
 

@@ -53,7 +53,8 @@ def test_failed_join_is_reported_whether_or_not_agent_is_ready() -> None:
     [
         (MemberStatus.ALIVE, "refused", "n1: cannot reach the agents listed in retry_join"),
         (MemberStatus.ALIVE, "decrypt-failed", "n1: cannot join the cluster"),
-        (MemberStatus.FAILED, "refused", "n1: cannot join the cluster"),
+        (MemberStatus.FAILED, "refused", "n1: cannot reach the agents listed in retry_join"),
+        (MemberStatus.LEFT, "refused", "n1: cannot join the cluster"),
     ],
 )
 def test_member_of_a_running_cluster_is_told_that_retry_join_is_outdated(
