@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from dnsserver.names import QueryName, ServiceName
+from svcmesh.catalog.tag_checks import parse_tag_result
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.phrases import format_count, join_truncated
 from svcmesh.routing.reasons import check_reason
@@ -38,10 +39,7 @@ def explain_name(
         _with_details(one, details.get((one["Node"], one["ServiceID"]), {}), verdicts)
         for one in verdicts.instances
     ]
-    # The instances that only their health excludes come first, such as a failed primary.
-    instances.sort(
-        key=lambda one: (one["Answered"], bool(one["Omitted"]), one["Node"], one["ServiceID"])
-    )
+    instances.sort(key=_relevance)
     if isinstance(parsed, QueryName):
         notes = query_notes(parsed, verdicts)
     else:
@@ -53,6 +51,13 @@ def explain_name(
         "Instances": instances,
         "Problems": problems,
     }
+
+
+def _relevance(instance: Json) -> tuple[object, ...]:
+    """Sort excluded instances first, and among them a failed primary before its replicas."""
+    is_healthy = not any(check["Excludes"] for check in instance["Checks"])
+    rank = instance["Answered"], bool(instance["Omitted"]), is_healthy
+    return *rank, instance["Node"], instance["ServiceID"]
 
 
 def _with_details(verdict: Json, details: Json, verdicts: Verdicts) -> dict[str, Json]:
@@ -95,6 +100,11 @@ def _policy_notes(verdicts: Verdicts) -> Iterator[str]:
 
 
 def _tag_notes(tag: str | None, instances: list[Json]) -> Iterator[str]:
+    """Yield the existing tags if `tag` may be misspelled: no instance has it or checks for it."""
+    checks = (check for one in instances for check in one["Checks"])
+    results = (parse_tag_result(check["Status"], check["Output"] or "") for check in checks)
+    if any(result and result.tag.lower() == tag for result in results):
+        return
     tags = sorted({each.lower() for one in instances for each in one.get("Tags") or ()})
     if tag and tags and tag not in tags:
         yield f"The instances have these tags: {join_truncated(tags, TAGS_SHOWN)}."

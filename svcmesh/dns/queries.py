@@ -238,8 +238,8 @@ class QueryNames:
 
     def _use_default_token(self) -> None:
         """Use the agent's default ACL token for the RPCs that this task makes next."""
-        if self._token is not None:
-            TOKEN.set(self._token() or ANONYMOUS)
+        # The token is part of the cache key, so replace an HTTP request's even without ACLs.
+        TOKEN.set(None if self._token is None else self._token() or ANONYMOUS)
 
     def _to_answer(
         self, query: QueryRecord, outcome: QueryResult, *, rng: Random | None

@@ -1,5 +1,8 @@
 """`svcmesh why` explains names whose instances are not in the agent's own catalog."""
 
+import re
+import shutil
+
 import pytest
 
 from tests.simulation.cli_runner import run_cli
@@ -131,6 +134,7 @@ def test_refused_read_is_reported_as_refused_whether_or_not_the_name_exists(clus
         assert_explained(s1, name, "lacks service:read")
     for path in "open", "open?stored-in=dc2":
         assert s1.get(f"agent/why/query/{path}")["Instances"] == []
+    assert s1.get("agent/overview")["QueriesFailingOver"] == []
 
 
 def test_why_points_from_a_mistaken_name_to_the_right_one(cluster):
@@ -155,3 +159,26 @@ def test_why_points_from_a_mistaken_name_to_the_right_one(cluster):
         "pg": "is passing\n  svcmesh does not run the checks",
     }.items():
         assert expected in run_cli(c1, "why", *args.split()).output
+
+
+def test_first_explanation_in_an_outage_finds_the_result_that_dns_has_cached(cluster):
+    s1, c1, t1 = cluster.start("s1 c1 t1")
+    t1.register("db", 5432)
+    s1.post("query", {"Name": "main", "Service": {"Service": "db", "Failover": {"NearestN": 1}}})
+    cluster.wait_until(lambda: all(node.dns("main.query").values for node in (s1, c1)))
+    t1.kill()
+    cluster.advance(5)
+    for node in s1, c1:
+        assert_explained(node, "main.query", "failed over to dc2", "stale")
+
+
+def test_doctor_on_a_cloned_host_starts_with_the_copied_id_and_advises_no_new_server(cluster):
+    _, c1 = cluster.start("s1 c1")
+    cluster.advance(30)
+    (c2,) = cluster.add("c2")
+    shutil.copytree(c1.data_dir, c2.data_dir, dirs_exist_ok=True)
+    c2.start()
+    cluster.advance(40)
+    output = run_cli(c2, "doctor").output
+    assert re.search("copied|same node ID", output.splitlines()[0]), output
+    assert "-bootstrap-expect" not in output
