@@ -8,7 +8,7 @@ from typing import Final
 
 from gossip.serf.events import MemberStatus
 from svcmesh.acl.authorizer import Resource
-from svcmesh.api.common.authorization import authorizer_of, result_filter_of
+from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.leader import at_leader
 from svcmesh.api.common.parameters import flag
@@ -46,7 +46,6 @@ async def lookups(call: Call) -> Response:
         service=call.param("service") or None,
         only_failed=flag(call, "failed"),
     )
-    authorizer_of(call).prefetch(Resource.SERVICE, (one.row.service for one in found.usage.rows))
 
     @cache
     def may_read_service(service: str) -> bool:

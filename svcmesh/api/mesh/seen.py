@@ -55,9 +55,9 @@ async def seen(call: Call) -> Response:
         )
 
     calls = await call.components.mesh.seen.all()
-    rows = [*calls.since(time.time() - RETENTION_S)]
-    authorizer.prefetch(Resource.INTENTION, (destination for (_, destination), _ in rows))
-    return await json_response(call, Rows(rows, _row_json, keep=is_wanted))
+    return await json_response(
+        call, Rows([*calls.since(time.time() - RETENTION_S)], _row_json, keep=is_wanted)
+    )
 
 
 async def why(call: Call) -> Response:
