@@ -21,6 +21,7 @@ COMMANDS: Final = {
     "Everyday commands": {
         "agent": Lazy(".agent", "agent", "Run an agent, the process that runs on every host"),
         "init": Lazy(".init", "init", "Set up this host as part of a secure cluster"),
+        "join": Lazy(".join_leave", "join", "Join the agent to a cluster"),
         "members": Lazy(".members", "members", "List the members of the cluster"),
         "services": Lazy(".services", "services", "Register and deregister services"),
         "doctor": Lazy(".doctor", "doctor", "Diagnose problems in the cluster"),
@@ -49,7 +50,6 @@ COMMANDS: Final = {
             ".connect.command", "connect", "Run sidecar proxies and manage the mesh CA"
         ),
         "config": Lazy(".config", "config", "Manage service mesh configuration entries"),
-        "peering": Lazy(".peering", "peering", "List cluster peerings"),
     },
     "Automation": {
         "template": Lazy(".template", "template", "Render files from services and keys"),
@@ -59,7 +59,6 @@ COMMANDS: Final = {
         "event": Lazy(".event", "event", "Send a user event"),
     },
     "Cluster operations": {
-        "join": Lazy(".join_leave", "join", "Join the agent to a cluster"),
         "leave": Lazy(".join_leave", "leave", "Leave the cluster and stop the agent"),
         "force-leave": Lazy(".join_leave", "force_leave", "Mark a failed member as left"),
         "reload": Lazy(".reload", "reload", "Reload the agent's configuration"),
@@ -84,6 +83,7 @@ COMMANDS: Final = {
             ".consul_link", "consul_link", "Install svcmesh under the name consul too"
         ),
         "simulate": Lazy(".simulate", "simulate", "Simulate a cluster under faults"),
+        "peering": Lazy(".peering", "peering", "List cluster peerings"),
         "version": Lazy(".version", "version", "Print the version"),
     },
 }

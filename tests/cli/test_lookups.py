@@ -61,6 +61,8 @@ def test_service_without_rows_is_called_unused_only_if_the_server_says_so(
     answer(api)
     assert run("lookups", "legacy").out.startswith("legacy is unused.\n\nLookups are known since")
     assert "not listed as unused" in run("lookups", "lgeacy").out
+    answer(api, KnownSince=ago(minutes=1))
+    assert run("lookups", "legacy").out.startswith("legacy has no lookups reported yet.")
 
 
 def test_control_characters_do_not_reach_the_terminal(run: Run, api: StubApi) -> None:
