@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from http.client import HTTPConnection
 from itertools import count
 from pathlib import Path
@@ -46,17 +47,25 @@ def flap(number: int) -> Request:
     return f"agent/check/{'pass' if number % 2 else 'fail'}/service:flapping", None
 
 
-def rewrite(number: int) -> Request:
+def rewrite(number: int, *, instances: int = INSTANCES, labels: int = 0) -> Request:
     """Return a transaction that writes one external node and its instances, always the same."""
-    node = f"external-{number % (INSTANCES // PER_NODE)}"
-    services = [{"ID": f"db{n}", "Service": "db", "Port": 1000 + n} for n in range(PER_NODE)]
+    node = f"external-{number % (instances // PER_NODE)}"
+    meta = {f"label-{n}": "x" * 60 for n in range(labels)}
+    services = [
+        {"ID": f"db{n}", "Service": "db", "Port": 1000 + n, "Meta": meta} for n in range(PER_NODE)
+    ]
     return "txn", [
         {"Node": {"Verb": "set", "Node": {"Node": node, "Address": "10.9.0.1"}}},
         *({"Service": {"Verb": "set", "Node": node, "Service": one}} for one in services),
     ]
 
 
-LOOPS = {"registration": registration, "flapping": flap, "external": rewrite}
+LOOPS = {
+    "registration": registration,
+    "flapping": flap,
+    "external": rewrite,
+    "external-labels": partial(rewrite, instances=1500, labels=10),
+}
 
 
 def write(agent: Agent, request: Callable[[int], Request], rate: int | None, stop: Event) -> float:
@@ -153,8 +162,8 @@ def run(command: str, options: argparse.Namespace) -> None:
         for processes, agent in zip((first, second), agents[2:4], strict=True):
             processes.write_text(str(agent.process.pid))
         for loop in options.loops:
-            # The external loop's first row includes the import, and the burst that is allowed.
-            is_large = loop == "external"
+            # An external loop's first row includes the import, and the burst that is allowed.
+            is_large = loop.startswith("external")
             for rate in (None if is_large else SLOW_RATE, None):
                 figures = measure(agents, loop, rate, options.seconds * (2 if is_large else 1))
                 print(json.dumps({"bin": command, "loop": loop, **figures}), flush=True)
@@ -166,7 +175,7 @@ def main() -> None:
     parser.add_argument("--bin", nargs="+", default=[Program.command, ".venv/bin/consul"])
     parser.add_argument("--loops", nargs="+", choices=LOOPS, default=list(LOOPS))
     parser.add_argument("--cores", type=float, default=0.04, help="the two agents' CPU limit")
-    parser.add_argument("--seconds", type=float, default=10, help="twice as many for `external`")
+    parser.add_argument("--seconds", type=float, default=10, help="twice as many if external")
     options = parser.parse_args()
     enter_namespace()
     # Allow bytecode caching, as in a normal installation.
