@@ -155,3 +155,21 @@ async def test_check_from_the_api_is_not_renumbered(host):
     await local.reconfigure([db(UP)])
     await settle()
     assert host.checks.keys() == {"registered", "service:db"}
+
+
+@in_virtual_time
+async def test_added_copy_does_not_take_the_status_of_an_unchanged_check(host):
+    local = await start(host, UP, TTL)
+    await local.reconfigure([db(UP, TTL, UP)])
+    assert (host.statuses["service:db:1"], host.statuses["service:db:3"]) == (PASSING, CRITICAL)
+
+
+@in_virtual_time
+async def test_renumbered_alias_still_follows_its_target(host):
+    alias = {"AliasNode": "Node"}
+    local = await start(host, alias)
+    await local.reconfigure([db(alias, ROLE)])
+    assert host.statuses["service:db:1"] == PASSING
+    await local.register_check(ttl("disk"))
+    await settle()
+    assert host.statuses["service:db:1"] == CRITICAL
