@@ -19,6 +19,7 @@ from msgspec import Struct, field
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.dns.remote_codec import Found, Lookup, count_of, digest_of
 from svcmesh.errors import DecodeError
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.net.rpc import RpcError
 
@@ -113,6 +114,8 @@ class NameCache(Generic[R]):
         """In least recently used order."""
         self._watched: set[NameKey] = set()
         """The cached names that have a `watch_task`."""
+        self._empty: BoundedDict[NameKey, None] = BoundedDict(CACHED_MAX)
+        """The names whose last result was empty. A server's stale result must not revive them."""
         self._instance_count = self._change_count = 0
 
     def get(self, key: NameKey) -> CachedName[R] | None:
@@ -157,6 +160,7 @@ class NameCache(Generic[R]):
         """
         old = self._entries.get(key)
         digest, age_s = (old.digest, self._loop.time() - old.current_at) if old else ("", inf)
+        accepts_stale = accepts_stale and key not in self._empty
         stale_s_max = min(age_s, self.max_stale_s) if accepts_stale else 0.0
         try:
             found = await self._send(key, key.request("", digest, 0.0, stale_s_max))
@@ -178,9 +182,12 @@ class NameCache(Generic[R]):
         self._drop(key)
         if entry.instance_count:
             self._add(key, entry)
+        else:
+            self._empty[key] = None
         return entry
 
     def _add(self, key: NameKey, entry: CachedName[R]) -> None:
+        self._empty.pop(key, None)
         self._entries[key] = entry
         self._instance_count += entry.instance_count
         self._evict()
@@ -208,6 +215,7 @@ class NameCache(Generic[R]):
                 continue
             self._update(entry, found)
             if not entry.instance_count:
+                self._empty[key] = None
                 self._drop(key)
             self._evict()
             if self._entries.get(key) is not entry:

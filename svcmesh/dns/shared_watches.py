@@ -98,7 +98,9 @@ class SharedWatches:
             await is_set_within(entry.changed, seconds_untrusted(lookup.wait_s, max_s=wait_s_max))
         is_silent = self._calls.is_path_silent(key.datacenter)
         # An agent's watch lasts as long as this one, so that it survives a short outage too.
-        if entry.is_live and (lookup.wait_s or not is_silent):
+        # An agent with a different version may have a newer result, from another server.
+        is_following = lookup.wait_s > 0 and lookup.version == entry.digest
+        if entry.is_live and (is_following or not is_silent):
             return _response(entry, lookup)
         stale_s = 0.0 if entry.is_live else self._now() - entry.current_at
         if stale_s < lookup.stale_s_max:

@@ -214,3 +214,58 @@ async def test_lookup_gives_up_after_four_seconds_but_its_fetch_continues():
 async def test_malformed_lookup_is_refused():
     with pytest.raises(RpcError, match="Expected"):
         await Server().shared.read(Request("dc2", LookupService.METHOD, [1], b"", False, 0), 1)
+
+
+class TwoServers(Server):
+    """A local server whose agents ask `other` if it cannot reach the datacenter."""
+
+    def __init__(self):
+        super().__init__()
+        self.other = Server()
+
+    async def call(self, *args, **options):
+        try:
+            return await super().call(*args, **options)
+        except UnreachableError:
+            return await self.other.call(*args, **options)
+
+    def is_silent(self, _):
+        return self.hears_nothing and self.other.hears_nothing
+
+
+@in_virtual_time
+@pytest.mark.parametrize("is_looked_up", [False, True])
+async def test_server_without_a_path_does_not_revive_a_name_that_became_empty(is_looked_up):
+    server = TwoServers()
+    await count(watching := server.agent())
+    await server.lose_wan(5)
+    server.other.there.check("critical")
+    await asyncio.sleep(1)
+    agent = server.agent() if is_looked_up else watching
+    if is_looked_up:
+        assert await count(agent) == 0
+    await server.other.lose_wan(5)
+    assert await count(agent) is UNREACHABLE
+
+
+@in_virtual_time
+@pytest.mark.parametrize(("is_outage", "expected"), [(False, 2), (True, 1)])
+async def test_first_lookup_waits_for_a_slow_server_that_has_a_path(is_outage, expected):
+    server = TwoServers()
+    await count(server.agent())
+    server.other.there.delay_s = 2
+    server.other.there.service("web-2")
+    await server.lose_wan(0.1)
+    server.hears_nothing, server.other.hears_nothing = True, is_outage
+    assert await count(server.agent()) == expected
+
+
+@in_virtual_time
+async def test_silent_server_does_not_replace_a_newer_result_from_another():
+    server = TwoServers()
+    await count(server.agent())
+    server.hears_nothing = True
+    server.other.there.service("web-2")
+    assert await count(agent := server.agent()) == 2
+    await asyncio.sleep(1)
+    assert len(agent.live_service(WEB)) == 2
