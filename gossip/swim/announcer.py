@@ -3,6 +3,10 @@
 Gossip is too slow for this. It queues one rumor per member, so a confirmation replaces the
 suspicion that it confirms, and it needs many seconds for the rumors about a whole zone. Gossip
 still runs as usual, and reaches the members whose datagram was lost.
+
+A member that can send but not receive accuses healthy hosts, and hears no refutation. It therefore
+warns a host before it announces it, and the host announces its own refutation first. A *warning* is
+a suspect message that names the accused as the accuser.
 """
 
 from collections.abc import Iterator
@@ -27,18 +31,42 @@ BATCH_INTERVAL_S: Final = 0.001
 HUB_DATAGRAMS_PER_S: Final = 2000
 HUB_DATAGRAMS_BURST: Final = 40_000
 """A hub can lose hundreds of dependents at once. Further announcements are left to gossip."""
+OWN_REFUTATIONS_PER_S: Final = 0.5
+OWN_REFUTATIONS_BURST: Final = 2
+"""The rate limit for answers to warnings, each of which is a datagram to every member."""
 
 
 class Announcer:
     """Sends announcements in order. Invariant: at most one about each member is queued."""
 
-    def __init__(self, context: SwimContext, emit: Emit) -> None:
+    def __init__(self, context: SwimContext, emit: Emit, *, now: float) -> None:
         self._context, self._emit = context, emit
         self._unsent: dict[MemberName, Iterator[SendPacket]] = {}
         self._timer = Deadline()
         self._hub_budget = TokenBucket(
-            rate_per_s=HUB_DATAGRAMS_PER_S, burst=HUB_DATAGRAMS_BURST, now=0.0
+            rate_per_s=HUB_DATAGRAMS_PER_S, burst=HUB_DATAGRAMS_BURST, now=now
         )
+        self._own_budget = TokenBucket(
+            rate_per_s=OWN_REFUTATIONS_PER_S, burst=OWN_REFUTATIONS_BURST, now=now
+        )
+        self._announced_incarnation = 0
+        """The local incarnation that was last announced. It refutes all lower ones."""
+
+    def warn(self, target: MemberEntry) -> None:
+        """Tell `target` that it is about to be announced as silent."""
+        # The first message puts the real accuser into the target's history.
+        accusers = self._context.name, target.name
+        suspects = (Suspect(target.incarnation, target.name, accuser) for accuser in accusers)
+        self._emit(_packet(target, tuple(map(encode_message, suspects))))
+
+    def answer_warning(self, suspect: Suspect, *, now: float) -> None:
+        """If `suspect` is a warning that the local member has refuted, announce the refutation."""
+        local = self._context.local
+        is_warning = suspect.node == suspect.from_node == local.node
+        is_news = self._announced_incarnation <= suspect.incarnation < local.incarnation
+        if is_warning and is_news and self._own_budget.try_acquire(now=now):
+            self._announced_incarnation = local.incarnation
+            self._queue(local.node, local, now=now)
 
     def announce(self, target: MemberEntry, *suspects: Suspect, now: float) -> None:
         """Send `suspects` to every alive member. `target` must already be in the suspect state."""

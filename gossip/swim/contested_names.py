@@ -3,7 +3,7 @@
 The *holder* of a name is the host that the pool lists under it, and the other is a *claimant*. A
 leave has a name but no address, so in memberlist a claimant's leave can remove the holder. Here a
 claimant sends no leave, and a member that has seen its claim ignores one. A host that joins
-through a claimant can make it believe that it is the holder. `hubs/verdicts.py` then delays its
+through a claimant can make it believe that it is the holder. `accusation_check.py` then delays its
 leave, so that the real holder can refute it.
 """
 

@@ -203,6 +203,8 @@ class Prober:
                 self._failed = probe
                 # A slow target's host has responded, and the relays were asked too late to nack.
                 self.unanswered_count += not (probe.has_nack or probe.is_target_slow)
+                if probe.failure_delta > 0:
+                    self._merger.accusation_check.note_silent_relays(now=now)
                 self._end_round(probe.failure_delta, now=now)
                 suspect = self._suspect_message(probe)
                 self._merger.handle_suspect(suspect, now=now)

@@ -7,7 +7,8 @@ interval. With the default `probe_timeout_s`, a probe that gets no ack continues
      70 ms   if the TCP handshake got no response, open a second connection, and start to retry:
              ping eight times, 50 ms apart, both directly and through relays
     170 ms   also ping through the hubs, if the pool has any (`hubs/`)
-    470 ms   if that handshake got none either, and a relay has sent a nack, ping a last time
+    420 ms   if that handshake got no response either, warn the host (`announcer.py`)
+    470 ms   if a relay has sent a nack, ping a last time
 
 If the last ping fails too, the monitor suspects the host in its own name and the relay's, and
 `announcer.py` tells every member. Any response ends the probe. That includes a TCP handshake, which
@@ -85,6 +86,7 @@ class RingMonitor:
         self,
         context: SwimContext,
         *,
+        announcer: Announcer,
         merger: StateMerger,
         packets: PacketBuilder,
         paths: PathTester,
@@ -96,7 +98,7 @@ class RingMonitor:
         self._table, self._deadlines = context.table, context.deadlines
         self._merger, self._packets, self._tcp_pinger = merger, packets, tcp_pinger
         self._paths, self._prober, self._emit = paths, prober, emit
-        self._announcer = Announcer(context, emit)
+        self._announcer = announcer
         self._step_s = self._config.probe_timeout_s / STEPS_PER_TIMEOUT
         self._timer = Deadline()
         self._probes: dict[MemberName, _RingProbe] = {}
@@ -168,6 +170,8 @@ class RingMonitor:
         if probe.unanswered_dial_count < len(DIAL_STEPS):
             self._dial(probe, now=now)
             self._retry(probe, 1, now)
+        elif self._may_report(probe):
+            self._announcer.warn(probe.target)
         self._conclude_if_silent(probe, now=now)
 
     def _record_round_trip(self, probe: _RingProbe, *, now: float) -> None:
@@ -278,16 +282,20 @@ class RingMonitor:
         wait_s = min(max(2 * self._rtt_s, LAST_PING_S_MIN), self._step_s)
         self._deadlines.arm(probe.timer, now + wait_s, partial(self._suspect, probe, probe.witness))
 
+    def _may_report(self, probe: _RingProbe) -> bool:
+        target = probe.target
+        return (
+            not target.is_gone
+            and target.incarnation == probe.incarnation
+            and target.name not in self._reported
+            and self._paths.can_judge(target)
+        )
+
     def _suspect(self, probe: _RingProbe, witness: MemberName, now: float) -> None:
         self._end(probe)
-        target = probe.target
-        if (
-            target.is_gone
-            or target.incarnation != probe.incarnation
-            or target.name in self._reported
-            or not self._paths.can_judge(target)
-        ):
+        if not self._may_report(probe):
             return
+        target = probe.target
         self._reported.add(target.name)
         accusers = self._context.name, witness
         suspects = [Suspect(probe.incarnation, target.name, accuser) for accuser in accusers]

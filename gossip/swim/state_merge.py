@@ -15,6 +15,7 @@
 
 "Present" means alive or suspect, and "gone" means dead or left. A suspect or dead message about the
 local member is refuted with a higher incarnation. `suspicion_tracker.py` runs the suspicion timers.
+A doubtful accusation from another member first waits in `accusation_check.py`.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -24,6 +25,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from gossip.swim import drops, versions
+from gossip.swim.accusation_check import AccusationCheck
 from gossip.swim.broadcasts import RumorNo
 from gossip.swim.contested_names import Claims, OwnName
 from gossip.swim.context import U32_MAX, SwimContext
@@ -85,6 +87,7 @@ class StateMerger:
         self.own_name, self._claims = OwnName(context, delegate), Claims()
         self._forwarder, self._update_role = forwarder, update_role
         self._corrections = Corrections(context, packets, now=now)
+        self.accusation_check = AccusationCheck(context, packets, now=now)
         self.rejoin_check = RejoinCheck(
             context, packets=packets, emit=emit, accept=self._handle_proven
         )
@@ -95,6 +98,7 @@ class StateMerger:
             tcp_pinger=tcp_pinger,
             hub_pinger=hub_pinger,
             paths=paths,
+            accusation_check=self.accusation_check,
             handler=self,
             restart_grace_s=self._restart_grace_s,
             emit=emit,
@@ -187,11 +191,23 @@ class StateMerger:
             case MemberState.LEFT:
                 self.handle_dead(Dead(node.incarnation, node.name, node.name), now=now)
             case MemberState.SUSPECT | MemberState.DEAD:
-                # A dead entry also only starts a suspicion, so that the member can still refute.
-                suspect = Suspect(node.incarnation, node.name, self._context.name)
-                self.handle_suspect(suspect, now=now, is_hearsay=True)
-                if self._is_failure_from_hub(node, source):
-                    self._suspicions.verify_failure(node.name, now=now)
+                self._merge_accusation(node, source, is_new=is_new, now=now)
+
+    def _merge_accusation(
+        self, node: PushPullNode, source: Address | None, *, is_new: bool, now: float
+    ) -> None:
+        # A dead entry also only starts a suspicion, so that the member can still refute.
+        suspect = Suspect(node.incarnation, node.name, self._context.name)
+
+        def apply(now: float) -> None:
+            self.handle_suspect(suspect, now=now, is_hearsay=True)
+            if self._is_failure_from_hub(node, source):
+                self._suspicions.verify_failure(node.name, now=now)
+
+        if not is_new and self._suspicions.is_news(suspect):
+            self.accusation_check.check_suspicion(suspect, apply, now=now)
+        else:
+            apply(now)
 
     def _is_present_elsewhere(self, node: PushPullNode) -> bool:
         """Return True if the name of `node` belongs to a present member at a different address."""
@@ -296,6 +312,27 @@ class StateMerger:
 
     def _handle_proven(self, alive: Alive, now: float) -> None:
         self.handle_alive(alive, now=now, is_proven=True)
+
+    def receive_suspect(self, suspect: Suspect, *, now: float, source: Address | None) -> None:
+        """Apply a suspect message from a datagram, after a check if it is doubtful."""
+
+        def apply(now: float) -> None:
+            self.handle_suspect(suspect, now=now, source=source)
+
+        if self._suspicions.is_news(suspect) and self.accusation_check.doubts_sender(
+            source, suspect.from_node, self._suspicions.first_accuser(suspect.node), now=now
+        ):
+            self.accusation_check.check_suspicion(suspect, apply, now=now)
+        else:
+            apply(now)
+
+    def receive_dead(self, dead: Dead, *, now: float, source: Address | None) -> None:
+        """Apply a dead message from a datagram, after a check if it is doubtful."""
+
+        def apply(now: float) -> None:
+            self.handle_dead(dead, now=now, source=source)
+
+        self.accusation_check.check_dead(dead, apply, source=source, now=now)
 
     def handle_suspect(
         self,
@@ -495,6 +532,8 @@ class StateMerger:
         """Store and rebroadcast an accepted alive message (8.4 steps 8-11)."""
         self._suspicions.end(alive.node)
         if entry.state != MemberState.ALIVE and entry.incarnation > 0:
+            if entry.state != MemberState.LEFT:
+                self.accusation_check.note_refutation(entry, now=now)
             step = Step.RETURNED if entry.is_gone else Step.REFUTED
             self._context.history.record(
                 alive.node, step, by=alive.node, incarnation=alive.incarnation, now=now

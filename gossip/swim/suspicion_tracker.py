@@ -20,6 +20,7 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
+from gossip.swim.accusation_check import AccusationCheck
 from gossip.swim.context import SwimContext
 from gossip.swim.crash_evidence import WITNESSES_ASKED, CrashEvidence, choose_witnesses
 from gossip.swim.deadlines import Deadline
@@ -58,6 +59,7 @@ class _ActiveSuspicion(Struct, eq=False):
     """Whether a member other than `accuser` shares the suspicion."""
     is_reported: bool = False
     """Whether `SuspicionConfirmed` has been emitted."""
+    is_timeout_checked: bool = False
     overtime_count: int = 0
     hub_check: Deadline | None = None
     """Armed while a failure that a hub has reported awaits verification."""
@@ -87,6 +89,7 @@ class SuspicionTracker:
         tcp_pinger: TcpPinger,
         hub_pinger: HubPinger,
         paths: PathTester,
+        accusation_check: AccusationCheck,
         handler: SuspicionHandler,
         restart_grace_s: Callable[[bytes], float],
         emit: Emit,
@@ -98,6 +101,7 @@ class SuspicionTracker:
         self._last_contact, self._deadlines = context.last_contact, context.deadlines
         self._packets, self._tcp_pinger, self._handler = packets, tcp_pinger, handler
         self._topology, self._hub_pinger, self._paths = context.topology, hub_pinger, paths
+        self._accusation_check = accusation_check
         self._active: dict[MemberName, _ActiveSuspicion] = {}
         self._recently_checked: set[MemberName] = set()
 
@@ -107,6 +111,15 @@ class SuspicionTracker:
     def is_confirmed(self, name: MemberName) -> bool:
         """Return True if at least two members suspect the member `name`."""
         return name in self._active and self._active[name].is_confirmed
+
+    def first_accuser(self, name: MemberName) -> MemberName | None:
+        """Return the member that began the suspicion of the member `name`, if there is one."""
+        return self._active[name].accuser if name in self._active else None
+
+    def is_news(self, suspect: Suspect) -> bool:
+        """Return True if `suspect` would begin a suspicion, or be its first confirmation."""
+        case = self._active.get(suspect.node)
+        return case is None or not (case.is_confirmed or suspect.from_node == case.accuser)
 
     def begin(self, entry: MemberEntry, suspect: Suspect, *, now: float) -> None:
         """Start the suspicion timer for a member."""
@@ -350,6 +363,11 @@ class SuspicionTracker:
                 self._arm_timeout(case, case.suspicion.latest_at)
             elif not may_suspect and case.overtime_count < OVERTIME_INTERVALS:
                 self._await_hubs(case, now=now)
+            elif not case.is_timeout_checked and (
+                ends_at := self._accusation_check.check_timeout(case.entry, now=now)
+            ):
+                case.is_timeout_checked = True
+                self._arm_timeout(case, ends_at)
             else:
                 self._declare_dead(case.entry, refused=False, now=now)
 

@@ -55,6 +55,8 @@ class MemberEntry:
     """Since when the member is present and not a dependent, or infinity (`hubs/outage.py`)."""
     presumed_open_at: float = -inf
     """When the member and the local one last ended a long time in which neither was a dependent."""
+    refuted_at: float = -inf
+    """When the member last refuted a suspicion or its failure (`accusation_check.py`)."""
 
     def __post_init__(self) -> None:
         self.address = address_of(self.addr, self.port)

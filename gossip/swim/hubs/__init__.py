@@ -13,7 +13,6 @@ without firewalls, every member is in the mesh.
     forwarding.py   hubs pass every rumor on to dependents, at the bounded rate of `fanout.py`
     direct.py       finds a dependent's direct paths, which are used when no hub serves it
     outage.py       tells a partition from a firewall when no hub is within reach
-    verdicts.py     delays an unexpected dead message, so that the accused member can refute it
 
 All of this uses memberlist's messages, so other implementations can stay in the pool.
 """

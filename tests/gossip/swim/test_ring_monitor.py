@@ -205,7 +205,9 @@ def test_announcement_is_sent_in_batches():
     target.crash(host_too=True)
     pool.run_for(BOUND_S)
     times = [
-        at for at, one in monitor.packets if len(of_type(Suspect, sent([one])[0].messages)) == 2
+        at
+        for at, one in monitor.packets
+        if one.to != target.address and len(of_type(Suspect, sent([one])[0].messages)) == 2
     ]
     assert len(times) == len(others)
     assert max(map(times.count, times)) == BATCH_DATAGRAMS
@@ -375,7 +377,9 @@ class TestOneProbe:
         (second,) = of_type(OpenTcpPing, first)
         assert (len(addressed(Ping, first)), len(addressed(IndirectPing, first))) == (1, 3)
         assert second.deadline_at == pytest.approx(bench.now + 0.35)
-        assert bench.finish(second, NO_RESPONSE) == []
+        (warning,), about = sent(bench.finish(second, NO_RESPONSE)), monitor.target.name
+        assert warning.to == monitor.to
+        assert warning.messages == (suspect(about, 1, ME), suspect(about, 1, about))
         later = [type(message) for message in messages(bench.run_for(0.9))]
         assert later == [Ping, IndirectPing] * (RETRIES - 1)
 
@@ -386,7 +390,7 @@ class TestOneProbe:
         monitor.start_retries()
         steps = [monitor.nack, lambda: bench.finish(monitor.dial, NO_RESPONSE)]
         first, last = steps if is_nack_first else steps[::-1]
-        assert first() == monitor.nack(NON_MEMBER) == []
+        assert addressed(Ping, first()) == monitor.nack(NON_MEMBER) == []
         assert [to for to, _ in addressed(Ping, last())] == [monitor.to]
         assert monitor.nack(monitor.relays[1]) == []
         assert not addressed(Suspect, bench.run_for(0.009))
@@ -432,6 +436,12 @@ class TestOneProbe:
         monitor = Monitor()
         monitor.start_retries()
         assert monitor.bench.finish(monitor.dial, failure) + monitor.bench.run_for(0.5) == []
+
+    def test_host_that_has_refuted_during_the_probe_is_not_warned(self):
+        monitor = Monitor()
+        monitor.start_retries()
+        monitor.bench.receive(alive(monitor.number, 2))
+        assert monitor.bench.finish(monitor.dial, NO_RESPONSE) == []
 
     def test_relay_that_delivers_an_ack_is_remembered(self):
         monitor = Monitor()

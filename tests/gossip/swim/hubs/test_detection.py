@@ -179,6 +179,7 @@ class TestFailureListedByAHub:
     def requests(self, bench, *, sender=1, incarnation=1, state=MemberState.DEAD):
         """Deliver an entry for m2, and return the requests that the hubs get an interval later."""
         bench.fetch_state(address(sender), node(2, incarnation, state))
+        bench.run_for(0.1)  # The entry first waits for a refutation.
         return addressed(IndirectPing, bench.run_for(1.01))
 
     @pytest.mark.parametrize(

@@ -105,7 +105,7 @@ def test_oversized_update_goes_alone_and_former_recipients_get_nothing():
 def test_announcements_skip_dependents_and_have_a_budget_on_their_hub(monkeypatch, roles, told):
     monkeypatch.setattr(announcer, "HUB_DATAGRAMS_BURST", 6)
     bench = HubBench(roles)
-    sender, effects = announcer.Announcer(bench.context, bench.effects.append), []
+    sender, effects = announcer.Announcer(bench.context, bench.effects.append, now=bench.now), []
     bench.put(1, "suspect")
     bench.run_for(0)
     for _ in range(3):
