@@ -8,6 +8,7 @@ import pytest
 from tests.simulation.comparison.command import worse_kinds
 from tests.simulation.comparison.schedules import STEP_S, random_schedule, score_schedule
 from tests.simulation.comparison.scoring import ERRORS
+from tests.simulation.comparison.totals import total_of
 from tests.simulation.comparison.versions import ROOT, Version
 from tests.simulation.model.runner import split_steps
 
@@ -31,6 +32,28 @@ def test_increase_with_only_one_timing_is_not_listed():
     assert worse_kinds([(score(), score(dead=60)), *[(score(), score())] * 2]) == []
 
 
+@pytest.mark.parametrize(
+    ("changes_s", "is_flagged"),
+    [
+        ([], False),
+        ([0] * 100, False),
+        ([1] * 7, False),
+        ([1] * 8 + [0] * 92, True),
+        ([1] * 20 + [-90], True),
+        ([9] * 30 + [-1] * 20, False),
+        ([-1] * 20, False),
+    ],
+)
+def test_loss_is_consistent_if_far_more_schedules_get_worse_than_better(changes_s, is_flagged):
+    pairs = [(score(dead=100), score(dead=100 + change_s)) for change_s in changes_s]
+    assert total_of("dead", pairs).is_consistent_loss == is_flagged
+
+
+def test_total_shows_the_sums_and_the_flag():
+    total = total_of("dead", [(score(dead=6), score(dead=12))] * 10)
+    assert str(total) == "dead=60->120 (worse in 10, better in 0): a consistent loss"
+
+
 def test_every_step_of_a_random_schedule_has_a_fixed_duration():
     used = {line[0] for seed in range(300) for line in split_steps(random_schedule(seed))[1:]}
     assert {"degrade_uplink", "cut_zones", "duplicate", "reuse_address"} <= used <= STEP_S.keys()
@@ -47,13 +70,18 @@ def test_saved_score_of_the_same_source_is_reused(tmp_path):
     ("steps", "expected"),
     [
         ("wait 3", score()),
-        ("power_off c1; wait 2", score(dead=2)),
-        ("block all c1; wait 2", score(unreachable=4)),
+        ("power_off c1; wait 2", score(dead=2, stale=2)),
+        ("block all c1; wait 2", score(unreachable=4, stale=2)),
         ("block gossip c1; deploy c1; wait 2", score(missing=2, dead=2)),
     ],
 )
 def test_score_counts_each_second_of_each_agent(cluster, steps, expected):
     assert score_schedule(cluster, f"cluster s1 c1; {steps}") == expected
+
+
+@pytest.mark.slow
+def test_healthy_single_instance_of_a_failed_host_counts_as_empty(cluster):
+    assert score_schedule(cluster, "cluster s1 c1 c2; block gossip c2; wait 15")["empty"] > 0
 
 
 @pytest.mark.slow
@@ -74,5 +102,8 @@ def test_gradual_partition_is_listed_as_worse_in_1_6_0():
     )
     if f"cannot read {RELEASE_1_5_0}" in done.stderr:
         pytest.skip("1.5.0 is not in this clone; git fetch --unshallow fetches it")
-    assert f"seed 1 is worse (unreachable): {schedule}" in done.stdout, done.stdout + done.stderr
+    assert f"seed 1 is worse (unreachable): {schedule}" in done.stdout, (
+        done.stdout + done.stderr
+    )
+    assert "Totals of 1 schedules:\nmissing=" in done.stdout
     assert done.returncode == 1

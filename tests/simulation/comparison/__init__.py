@@ -4,6 +4,7 @@
     scoring     Counts wrong answers, without the model's exemptions
     versions    Scores schedules with the agent of a commit, and saves the scores
     worker      The process in which one version runs
+    totals      Sums the scores, and finds small but consistent losses
     command     Lists the schedules that got worse
 
 Both versions run on the simulated kernel of the working tree.

@@ -7,6 +7,7 @@ import click
 
 from tests.simulation.comparison.schedules import random_schedule
 from tests.simulation.comparison.scoring import ERRORS
+from tests.simulation.comparison.totals import total_of
 from tests.simulation.comparison.versions import IncompleteRunError, open_version
 
 MARGIN_S, MARGIN_SHARE = 10, 0.2
@@ -28,9 +29,10 @@ SEEDS_PER_TIMING = 1_000_000
 def compare(old, new, first, count, scores, schedule, other_timing, log):
     """List the schedules in which DNS is clearly worse than in the commit OLD.
 
-    NEW is a second commit, by default the working tree. The exit code is 1 if any is listed.
+    NEW is a second commit, by default the working tree. The exit code is 1 if any is listed, or
+    if the totals of all schedules show a consistent loss.
     """
-    listed = []
+    listed, pairs = [], []
     offset = TIMINGS * SEEDS_PER_TIMING if other_timing else 0
     with open_version(old, scores) as before, open_version(new, scores) as after:
 
@@ -41,6 +43,8 @@ def compare(old, new, first, count, scores, schedule, other_timing, log):
                 new_score = after.score(steps, timing + offset, prints_log=log)
                 figures = (f"{kind}={old_score[kind]}->{new_score[kind]}" for kind in ERRORS)
                 print("  again:" if attempt else f"seed {seed}:", *figures, flush=True)
+                if not attempt:  # Only worse schedules are repeated, which would bias the totals.
+                    pairs.append((old_score, new_score))
                 yield old_score, new_score
 
         for seed in range(first, first + count):
@@ -51,7 +55,9 @@ def compare(old, new, first, count, scores, schedule, other_timing, log):
             except IncompleteRunError as error:
                 listed.append(f"seed {seed} has no score: {steps}\n{error}")
     print(f"\nListed {len(listed)} of {count} schedules.", *listed, sep="\n")
-    sys.exit(bool(listed))
+    totals = [total_of(kind, pairs) for kind in ERRORS]
+    print(f"\nTotals of {len(pairs)} schedules:", *totals, sep="\n")
+    sys.exit(bool(listed) or any(total.is_consistent_loss for total in totals))
 
 
 def worse_kinds(runs):

@@ -3,7 +3,7 @@
 import itertools
 from random import Random
 
-from tests.simulation.comparison.scoring import Scorer, web_service
+from tests.simulation.comparison.scoring import SINGLE_SERVICE, Scorer, web_service
 from tests.simulation.model import schedules
 from tests.simulation.model.events import EVENTS
 from tests.simulation.model.reuse import ReuseSteps
@@ -21,13 +21,17 @@ STEP_S = {
 }
 """The steps that a comparison can use, and their durations. `wait` takes its argument instead."""
 WAITS_S = (1, 3, 8, 20, 45)
+OUTAGES_S, FLAPS_S = (2, 3, 5, 8, 15, 30), (2, 3, 5)
 WARM_UP_S, RECOVERY_S = 15, 25
 
 
 def random_schedule(seed):
-    """Return a schedule with a firewall, a partition or neither, other events, and a recovery."""
+    """Return a schedule with short outages, a firewall, a partition or other events."""
     rng = Random(seed)
-    if seed % 3 == 0:
+    if seed % 4 == 0:
+        hosts = rng.choice(schedules.RACK_CLUSTERS).split()
+        steps = _short_outages(rng, hosts)
+    elif seed % 3 == 0:
         hosts = rng.choice(schedules.FIREWALL_CLUSTERS).split()
         steps = [schedules.random_firewall(rng), f"wait {rng.choice((1, 3, 8))}"]
         if rng.random() < 0.4:
@@ -46,6 +50,16 @@ def random_schedule(seed):
             schedule.append(f"deploy {rng.choice(hosts)}")
         schedule.append(step)
     return "; ".join(schedule)
+
+
+def _short_outages(rng, hosts):
+    """Return the steps in which a rack's uplink fails once or flaps, in one or both directions."""
+    rack = " ".join(rng.sample(hosts, rng.randint(1, 3)))
+    block = f"block {rng.choice(('all', 'all', 'incoming', 'outgoing'))} {rack}"
+    if rng.random() < 0.5:
+        return [block, f"wait {rng.choice(OUTAGES_S)}", "heal"]
+    wait = f"wait {rng.choice(FLAPS_S)}"
+    return [block, wait, "heal", wait] * 3
 
 
 def _random_events(rng, hosts):
@@ -86,6 +100,13 @@ class _ScoredSteps(ReuseSteps):
     def __init__(self, state):
         super().__init__(state)
         self._web_ports = itertools.count(3000)
+
+    def cluster(self, *words):
+        """Start the hosts, and give the last one in dc1 the only instance of a second service."""
+        super().cluster(*words)
+        host = self._cluster.agents()[-1]
+        host.settings["services"].append(SINGLE_SERVICE)
+        host.reload()
 
     def deploy(self, node):
         """Replace the host's instance with one on another port."""

@@ -8,10 +8,14 @@ from tests.simulation.clients import Query
 from tests.simulation.kernel.network import network
 from tests.simulation.kernel.scheduler import scheduler
 
-ERRORS = ("missing", "dead", "unreachable", "failed")
+ERRORS = ("missing", "dead", "unreachable", "failed", "empty", "stale")
 """Each kind is counted separately, so that a lasting error cannot hide a different kind."""
 RESPONSE_S = 0.5
 """A lookup that takes longer has failed."""
+SINGLE_SERVICE = {"name": "single", "port": 5432}
+"""A service with one instance. DNS omits that when its host has failed, but not on a suspicion."""
+_SINGLE_ERRORS = {"missing": "empty", "dead": "stale", "unreachable": "stale", "failed": "failed"}
+"""The kinds under which wrong answers for `SINGLE_SERVICE` are counted."""
 
 
 def web_service(node):
@@ -20,7 +24,7 @@ def web_service(node):
 
 
 class Scorer:
-    """Looks up the service `web` of each datacenter on each running agent, once a second."""
+    """Looks up `single`, and `web` of each datacenter, on each running agent once a second."""
 
     def __init__(self, cluster, duration_s):
         self.score = dict.fromkeys(ERRORS, 0)
@@ -36,22 +40,32 @@ class Scorer:
                     datacenter: Query(agent, f"web.service.{datacenter}.consul", "SRV")
                     for datacenter in self._cluster.datacenters
                 }
-                scheduler.after(RESPONSE_S, self._count, agent, queries)
+                single = Query(agent, "single.service.dc1.consul", "SRV")
+                scheduler.after(RESPONSE_S, self._count, agent, queries, single)
 
-    def _count(self, agent, queries):
-        errors = set()
+    def _count(self, agent, queries, single):
+        errors = {_SINGLE_ERRORS[one] for one in _errors_in(single, agent, self._hosts("single"))}
         for datacenter, query in queries.items():
-            answer = query.wait() if query.is_done() else query.cancel()
-            errors.update(_errors_in(answer, agent, self._cluster.agents(datacenter)))
+            errors.update(_errors_in(query, agent, self._hosts("web", datacenter)))
         for error in errors if agent.is_running else ():
             self.score[error] += 1
 
+    def _hosts(self, name, datacenter="dc1"):
+        """Return the host of each instance of a service, by the instance's port."""
+        return {
+            service["port"]: host
+            for host in self._cluster.agents(datacenter)
+            for service in host.settings["services"]
+            if service["name"] == name
+        }
 
-def _errors_in(answer, agent, hosts):
+
+def _errors_in(query, agent, hosts):
+    answer = query.wait() if query.is_done() else query.cancel()
     if not answer or answer.code not in ("NOERROR", "NXDOMAIN"):
         yield "failed"
         return
-    live = {web_service(host)["port"]: host for host in hosts if host.is_up and not host.is_stopped}
+    live = {port: host for port, host in hosts.items() if host.is_up and not host.is_stopped}
     if not live.keys() >= set(answer.values):
         yield "dead"
     for port, host in live.items():
