@@ -6,6 +6,7 @@ import time
 
 from cryptography import x509
 
+from tests.simulation.kernel.network import network
 from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.model.records import Storage, UnavailableError, read
 from tests.simulation.model.workload import content
@@ -150,7 +151,15 @@ class Inspection:
         expect("consistency", f"{node} agrees with its peers", agrees, True)
 
     def _doctor(self, node):
-        expect("doctor-is-quiet", f"doctor on {node}", node.doctor(services=False), [])
+        # A stateful firewall can pass UDP, so that `doctor` finds it before gossip does:
+        # docs/discovery/firewalls.md#outbound-only-hosts-and-nat
+        true_reports = tuple(
+            f"{peer.node_name}: no answer over TCP"
+            for peer in self._peers(node)
+            if network.flows is not None and (node.rule_name, peer.rule_name) in network.firewall
+        )
+        problems = [one for one in node.doctor(services=False) if not one.startswith(true_reports)]
+        expect("doctor-is-quiet", f"doctor on {node}", problems, [])
         if node is self._nodes[0]:
             details = read(node, "agent/doctor").json["Details"]
             for outage in (one for one in details if one["Severity"] == "outage"):
