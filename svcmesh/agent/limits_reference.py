@@ -254,6 +254,10 @@ second, after a burst of {message_handler.RELAYS_BURST:,} | dropped |
 | Datagrams to those clients, per server | {fanout.PACKETS_PER_S:,} a second each for membership \
 and the catalog | delayed; after {fanout.RETAINED_S:.0f} s, left to anti-entropy |
 
+A datagram holds about four changes, so 200 such clients can receive about
+{fanout.PACKETS_PER_S * 4 // 200} changes a second, and {DEPENDENTS_MAX} clients about \
+{fanout.PACKETS_PER_S * 4 // DEPENDENTS_MAX}.
+
 A firewall is established after {ESTABLISHED_S:.0f} seconds, so a slower partition can resemble
 one. If all servers fail unannounced before then, for over {CRASH_WAIT_S:.0f} seconds, clients
 [treat the firewall as a partition](../discovery/firewalls.md#when-no-server-is-reachable).
