@@ -94,7 +94,9 @@ def test_delay_that_has_just_ended_explains_no_gap(agent):
     assert requests(agent) == [("a", 2)]
 
 
-@pytest.mark.parametrize("hidden", [write(3, "c", base=2), page("a", 3, epoch=2)])
+@pytest.mark.parametrize(
+    "hidden", [write(3, "c", base=2), page("a", 3, epoch=2), write(3, "c", is_full=True)]
+)
 def test_records_of_a_starting_host_are_left_to_anti_entropy(agent, hidden):
     agent.receive(broadcast(hidden))
     assert requests(agent) == []

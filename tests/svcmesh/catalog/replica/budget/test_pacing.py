@@ -76,6 +76,23 @@ def test_delay_leaves_the_rest_of_a_long_batch_to_be_fetched(writer):
     assert {one.pages[0].delay.sent_through for one in writer.run(1)} == {1 + 2 * RUMORS_MAX}
 
 
+def test_write_after_a_pause_is_not_delayed_but_keeps_the_delay_of_the_reports_current(writer):
+    writer.run(2 * pacing.DELAYED_S)
+    writer.write(service("second"))
+    assert [one.pages[0].delay.sent_through for one in writer.run()] == [2]
+    assert not writer.out.is_delayed(now=writer.now)
+
+
+def test_batch_that_waited_has_a_delay_although_it_belongs_to_no_loop(monkeypatch):
+    monkeypatch.setattr(limits, "BURST_BROADCASTS", 0)
+    monkeypatch.setattr(limits, "BURST_WRITES_PER_RECORD", 0)
+    writer = Writer()
+    writer.write(service("first"))
+    writer.run()
+    writer.write(service("second"))
+    assert [one.pages[0].delay.sent_through for one in writer.run(1)] == [2]
+
+
 def test_stopping_writer_sends_without_a_pause_but_in_bounded_steps(writer):
     writer.write(*pages_of_services(2 * RUMORS_MAX))
     writer.out.is_limited = False

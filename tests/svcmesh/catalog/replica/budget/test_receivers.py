@@ -32,6 +32,13 @@ def test_only_a_current_client_leaves_delayed_writes_to_the_broadcast(
     assert agent.recipients(Wants) == ["b"] * fetches
 
 
+def test_page_that_is_ahead_of_its_delay_does_not_start_a_fetch():
+    agent = Agent(**SLOW)
+    agent.receive(broadcast(write(1, delay=Delay(0, 1)), write(4, delay=Delay(1, 1))))
+    agent.receive(announcement("a", 5), peer="b")
+    assert agent.recipients(Wants) == []
+
+
 def test_large_record_that_a_delayed_writer_announces_is_fetched():
     agent = Agent(**SLOW)
     agent.receive(broadcast(write(1, delay=Delay(0, 1))))
