@@ -237,6 +237,12 @@ exceed them.
 From a quarter of a size or three quarters of a number of records, `svcmesh doctor` on any agent
 warns, and names the host and the service that use most.
 
+An agent broadcasts at most {ReplicaConfig().publish_rate_per_s:,.0f} records a second, after a \
+burst of {ReplicaConfig().publish_burst:,}. Later changes wait
+behind them, even a deregistration. Bytes have no limit, so a
+[write loop](catalog-guarantees.md#the-write-budget) over many or large records can send every agent
+megabytes a second.
+
 ## Relaying by servers
 
 Servers relay for [clients behind firewalls](../discovery/firewalls.md).
