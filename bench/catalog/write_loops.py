@@ -60,7 +60,7 @@ def rewrite(number: int, *, instances: int = INSTANCES, labels: int = 0) -> Requ
     ]
 
 
-LOOPS = {
+LOOPS: dict[str, Callable[[int], Request]] = {
     "registration": registration,
     "flapping": flap,
     "external": rewrite,
