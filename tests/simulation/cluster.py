@@ -14,6 +14,9 @@ RPC, GOSSIP, WAN_GOSSIP = 8300, 8301, 8302
 ROLES = {"s": ("dc1", True), "c": ("dc1", False), "t": ("dc2", True), "d": ("dc2", False)}
 """The datacenter of a host and whether it is a server, by the first letter of its name."""
 
+WAN_ROUND_TRIPS_S = (0.04, 0.08, 0.15, 0.3, 0.3)
+"""What schedules with several datacenters choose from."""
+
 JUMP_S_MAX = 12 * 3600
 """Agents run between jumps of this length, so that they can renew their certificates."""
 

@@ -11,6 +11,7 @@ from tests.simulation.model.runner import run_step, split_steps
 from tests.simulation.model.state import State
 
 STEP_S = {
+    "wan": 0,
     **dict.fromkeys(("block", "cut", "cut_uplink", "cut_zones", "degrade_uplink", "firewall"), 0),
     **dict.fromkeys(("heal", "lose", "move", "swap", "rename", "clock", "disk", "damage"), 0),
     **dict.fromkeys(("kill", "power_off", "pause", "suspend", "resume", "wipe", "reload"), 0),
@@ -49,7 +50,7 @@ def random_schedule(seed):
         if step.startswith("wait") and rng.random() < 0.3:
             schedule.append(f"deploy {rng.choice(hosts)}")
         schedule.append(step)
-    return "; ".join(schedule)
+    return "; ".join(schedules.with_wan_delays(schedule, rng))
 
 
 def _short_outages(rng, hosts):

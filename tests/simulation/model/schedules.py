@@ -4,6 +4,7 @@ import itertools
 from random import Random
 
 from tests.faults.firewalls import SHAPES
+from tests.simulation.cluster import WAN_ROUND_TRIPS_S
 from tests.simulation.model.events import EVENTS, ROLES
 from tests.simulation.model.probes import DETECTION_S
 from tests.simulation.model.records import KINDS
@@ -49,7 +50,8 @@ def matrix_schedule(event, role, *, is_secure):
         write all NODE/OTHER d 6; delete all NODE/OTHER e;
         wait {event.lasts_s}; {event.end}; check
     """
-    return "; ".join(expand(template, node, other, hosts.split()))
+    steps = expand(template, node, other, hosts.split())
+    return "; ".join(with_wan_delays(steps, Random(template)))
 
 
 def random_schedule(seed):
@@ -111,7 +113,16 @@ def random_schedule(seed):
                 steps += [*endings.pop(rng.randrange(len(endings))), wait()]
         checks = ["check running", "watch", "check"] if rng.random() < 0.3 else ["watch", "check"]
         steps += [*checks, "ask", "watch"]
-    return "; ".join(steps)
+    return "; ".join(with_wan_delays(steps, rng))
+
+
+def with_wan_delays(steps, rng):
+    """Yield `steps`. With two datacenters, choose the WAN's delay at first and for each round."""
+    is_federated = "t1" in steps[0].split()
+    for step in steps:
+        yield step
+        if is_federated and step in (steps[0], "ask"):
+            yield f"wan {rng.choice(WAN_ROUND_TRIPS_S)}"
 
 
 def random_firewall(rng):

@@ -9,6 +9,7 @@ from math import inf
 from uuid import uuid4
 
 from svcmesh.acl.records import ANONYMOUS
+from tests.simulation.cluster import WAN_ROUND_TRIPS_S
 from tests.simulation.security import POLICIES
 from tests.simulation.week.site import CHECK_INTERVAL_S, DRAIN_S
 
@@ -110,6 +111,7 @@ def add_datacenter(site):
     cluster, settings = site.cluster, site.cluster.servers()[0].settings
     if "acl" in settings and not cluster.security:
         return  # ACL replication needs TLS
+    cluster.set_wan_round_trip(site.rng.choice(WAN_ROUND_TRIPS_S))
     server = _add_host(site, "t")
     client = _add_host(site, "d")
     (instance,) = site.deploy("web", [client])
