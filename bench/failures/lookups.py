@@ -18,7 +18,9 @@ TIMEOUT_S = 5.0
 """As in glibc's resolver."""
 PAUSE_S_MIN, PAUSE_SHARE = 0.02, 0.03
 """The pause between lookups is this share of the time since the failure, which limits the load."""
-ERROR = "error"
+SETTLED_SHARE = 0.9
+"""An answer has not settled if it changes after this share of the observation."""
+ERROR, STALE = "error", "stale"
 
 
 @dataclass(frozen=True)
@@ -49,7 +51,7 @@ class Lookup:
         returned = {str(record.rdata) for record in response.rr}
         usable = {agent.address for agent in self.usable}
         if returned - usable:
-            return "stale"
+            return STALE
         return "correct" if returned == usable else "incomplete"
 
 
@@ -64,7 +66,9 @@ def follow(lookup: Lookup, viewer: Agent, began_at: float, duration_s: float) ->
     outcome = Outcome("", 0.0)
     while (sent_s := time.monotonic() - began_at) < duration_s:
         answer = lookup.ask(viewer)
-        if answer != outcome.answer:
+        if not outcome.answer and answer in (ERROR, STALE):
+            outcome = Outcome(answer, 0.0)
+        elif answer != outcome.answer:
             # An error counts from its query, so that the timeout is not part of the figure.
             outcome = Outcome(answer, sent_s if answer == ERROR else time.monotonic() - began_at)
         time.sleep(max(PAUSE_S_MIN, PAUSE_SHARE * sent_s))
@@ -81,12 +85,15 @@ def observe(*lookups: Lookup, duration_s: float) -> dict[str, Outcome]:
             )
             for lookup in lookups
         }
-        return {title: slowest(outcomes.get()) for title, outcomes in pending.items()}
+        return {title: slowest(outcomes.get(), duration_s) for title, outcomes in pending.items()}
 
 
-def slowest(outcomes: list[Outcome]) -> Outcome:
-    answers = " or ".join(sorted({outcome.answer for outcome in outcomes}))
-    return Outcome(answers, max(outcome.after_s for outcome in outcomes))
+def slowest(outcomes: list[Outcome], duration_s: float) -> Outcome:
+    last = max(outcomes, key=lambda outcome: outcome.after_s)
+    is_unanimous = all(outcome.answer == last.answer for outcome in outcomes)
+    if is_unanimous and last.after_s < SETTLED_SHARE * duration_s:
+        return last
+    return Outcome("unsettled", duration_s)
 
 
 def summary(rounds: list[Outcome]) -> str:
