@@ -15,7 +15,6 @@ from gossip.serf import message_handler
 from gossip.serf.removals import REMOVALS_MAX
 from gossip.swim import relayed_pings
 from gossip.swim.hubs import fanout
-from gossip.swim.hubs.outage import CRASH_WAIT_S, ESTABLISHED_S
 from gossip.swim.hubs.topology import DEPENDENTS_MAX
 from gossip.wire.limits import EVENTS_PER_SLOT_MAX, STREAMS_MAX
 from svcmesh.api.common.forwarding import ANSWER_BYTES_MAX
@@ -263,10 +262,6 @@ and the catalog | delayed; after {fanout.RETAINED_S:.0f} s, left to anti-entropy
 A datagram holds about four changes, so 200 such clients can receive about
 {fanout.PACKETS_PER_S * 4 // 200} changes a second, and {DEPENDENTS_MAX} clients about \
 {fanout.PACKETS_PER_S * 4 // DEPENDENTS_MAX}.
-
-A firewall is established after {ESTABLISHED_S:.0f} seconds, so a slower partition can resemble
-one. If all servers fail unannounced before then, for over {CRASH_WAIT_S:.0f} seconds, clients
-[treat the firewall as a partition](../discovery/firewalls.md#when-no-server-is-reachable).
 
 ## Files and standard input
 
