@@ -8,6 +8,8 @@ import pytest
 
 from dnsserver import PendingLookup, RemoteLookupFailure
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
+from svcmesh.acl.cache_key import permissions_key
+from svcmesh.acl.permission_changes import PermissionChanges
 from svcmesh.acl.resolver import UnknownTokenError
 from svcmesh.catalog.records import Kind, NodeRecord
 from svcmesh.cluster.wan.errors import UnreachableError
@@ -269,3 +271,26 @@ async def test_silent_server_does_not_replace_a_newer_result_from_another():
     assert await count(agent := server.agent()) == 2
     await asyncio.sleep(1)
     assert len(agent.live_service(WEB)) == 2
+
+
+@in_virtual_time
+async def test_agent_that_is_behind_gets_the_result_at_once_without_a_wan_request():
+    server = Server()
+    first = await server.call("dc2", LookupService("web", None, "", 0))
+    await asyncio.sleep(1)
+    server.there.calls.clear()
+    assert await server.call("dc2", LookupService("web", None, "older", 20)) == first
+    current = await server.call("dc2", LookupService("web", None, "", 0, digest=first.version))
+    assert (current.is_unchanged, current.instances, current.stale_s) == (True, [], None)
+    assert (asyncio.get_running_loop().time(), server.there.calls) == (1, [])
+
+
+@in_virtual_time
+async def test_token_is_polled_until_its_last_watch_ends():
+    changes, known = PermissionChanges(Tokens(a=EVERYTHING)), permissions_key(EVERYTHING)
+    events = asyncio.Event(), asyncio.Event()
+    for cancel in [changes.watch("a", known, event) for event in events]:
+        assert len(asyncio.all_tasks()) == 2
+        cancel()
+        await asyncio.sleep(1)
+    assert (len(asyncio.all_tasks()), any(one.is_set() for one in events)) == (1, False)

@@ -4,10 +4,12 @@ import asyncio
 
 import pytest
 
-from svcmesh.cluster.wan.silence import IN_USE_S
+from svcmesh.cluster.wan.silence import IN_USE_S, SilenceWatch, WanPath
 from svcmesh.net.rpc import ErrorCode, RpcError
+from tests.svcmesh.cluster.wan.scripted_servers import REMOTE, ScriptedPool
 from tests.svcmesh.cluster.wan.virtual_datacenters import run
 from tests.svcmesh.net.rpc.virtual_network import Wire
+from tests.virtual import in_virtual_time
 
 
 async def states(world, seconds, agent="client"):
@@ -82,3 +84,33 @@ def test_agent_forgets_a_datacenter_that_it_no_longer_uses():
         assert not world.client.is_silent("dc2")
 
     run(scenario)
+
+
+@in_virtual_time
+@pytest.mark.parametrize("sign_of_life", ["received_bytes", "transferred_at"])
+async def test_path_is_silent_from_the_timeout_of_its_first_unanswered_ping(sign_of_life):
+    path = WanPath(pool := ScriptedPool())
+    path.note_ping([REMOTE], 0.3)
+    await asyncio.sleep(1)
+    setattr(pool, sign_of_life, lambda *_: 1)
+    for is_overdue in False, True:
+        path.note_ping([REMOTE], 0.3)
+        assert (path.is_overdue, await path.is_silent_within(1.2)) == (is_overdue, False)
+    assert await path.is_silent_within(0.2)
+    setattr(pool, sign_of_life, lambda *_: 3)
+    assert not path.is_silent
+
+
+@in_virtual_time
+async def test_watched_datacenters_are_limited_and_cost_one_blocking_query_each(monkeypatch):
+    async def ask(wait_s):
+        waits.append(wait_s)
+        return await asyncio.sleep(wait_s, False)
+
+    monkeypatch.setattr("svcmesh.cluster.wan.silence.DATACENTERS_MAX", 1)
+    waits, watch = [], SilenceWatch(lambda _: [ask, ask])
+    assert not any(map(watch.is_silent, ["dc2", "dc3"]))
+    await asyncio.sleep(31)
+    await watch.close()
+    await asyncio.sleep(60)
+    assert waits == [0, 30, 30]
