@@ -102,8 +102,6 @@ def test_gradual_partition_is_listed_as_worse_in_1_6_0():
     )
     if f"cannot read {RELEASE_1_5_0}" in done.stderr:
         pytest.skip("1.5.0 is not in this clone; git fetch --unshallow fetches it")
-    assert f"seed 1 is worse (unreachable): {schedule}" in done.stdout, (
-        done.stdout + done.stderr
-    )
+    assert f"seed 1 is worse (unreachable): {schedule}" in done.stdout, done.stdout + done.stderr
     assert "Totals of 1 schedules:\nmissing=" in done.stdout
     assert done.returncode == 1
