@@ -5,7 +5,9 @@ lists them in every push/pull. The first member across checks them, and passes n
 A reachable member refutes, which makes the accusation stale.
 
     accusation                       is doubtful if
-    suspicion in a push/pull         always
+    dead entry of a push/pull        always
+    suspect entry of a push/pull     a different member was accused recently, or the local member
+                                     may have been cut off recently
     suspect message                  its sender was accused recently; or it is secondhand, and the
                                      local member may have been cut off recently
     failure of a suspect             other members have refuted meanwhile, as after a partition
@@ -28,7 +30,7 @@ from gossip.swim.ratelimit import TokenBucket
 from gossip.swim.relays import choose_hubs
 from gossip.swim.table import MemberEntry
 from gossip.types import Address, MemberName, MemberState
-from gossip.wire.messages import Dead, Suspect
+from gossip.wire.messages import Dead, PushPullNode, Suspect
 
 WAIT_SHARE: Final = 0.2
 """The wait, as a fraction of the probe timeout. An unexpected dead message waits for all of it."""
@@ -86,13 +88,20 @@ class AccusationCheck:
 
         It is firsthand if the sender is one of `accusers`, as in an announcement of a silent host.
         """
-        # One queued rumor may be the suspicion itself.
-        since = now - (RECENT_S if len(self._context.rumors) > 1 else QUIET_RECENT_S)
+        since = self._recent_since(now)
         senders = [] if source is None else self._context.table.at(source)
         if senders and all(_was_accused(sender, since) for sender in senders):
             return True
         is_firsthand = any(sender.name in accusers for sender in senders)
         return not is_firsthand and self._cut_off_at > since
+
+    def doubts_entry(self, node: PushPullNode, *, now: float) -> bool:
+        """Return True if a suspect or dead entry of a push/pull may have crossed a partition."""
+        since = self._recent_since(now)
+        if node.state == MemberState.DEAD or self._cut_off_at > since:
+            return True
+        # A push/pull does not name its sender, which may be any other member.
+        return any(_was_accused(one, since) for one in self._context.table if one.name != node.name)
 
     def check_suspicion(self, suspect: Suspect, apply: Apply, *, now: float) -> None:
         """Call `apply` for a doubtful suspicion, after a check if one is possible."""
@@ -121,6 +130,10 @@ class AccusationCheck:
         dead = Dead(entry.incarnation, entry.name, self._context.name)
         check = self._accused(dead) and self._check_failure(entry, dead, now)
         return check.ends_at if check else None
+
+    def _recent_since(self, now: float) -> float:
+        # One queued rumor may be the suspicion itself.
+        return now - (RECENT_S if len(self._context.rumors) > 1 else QUIET_RECENT_S)
 
     def _accused(self, accusation: Suspect | Dead) -> MemberEntry | None:
         """Return the member to ask, or None if the accusation needs no check in any case."""

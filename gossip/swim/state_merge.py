@@ -204,7 +204,8 @@ class StateMerger:
             if self._is_failure_from_hub(node, source):
                 self._suspicions.verify_failure(node.name, now=now)
 
-        if not is_new and self._suspicions.is_news(suspect):
+        is_news = not is_new and self._suspicions.is_news(suspect)
+        if is_news and self.accusation_check.doubts_entry(node, now=now):
             self.accusation_check.check_suspicion(suspect, apply, now=now)
         else:
             apply(now)

@@ -168,6 +168,18 @@ class TestSuspicion:
         assert recipients(Suspect, bench.receive_state(node(2, 1, state))) == [2]
         assert bench.delays(SuspicionConfirmed, 1) == [0.1]
 
+    @pytest.mark.parametrize(
+        ("state", "checked"), [(MemberState.SUSPECT, []), (MemberState.DEAD, [2])]
+    )
+    def test_only_a_dead_entry_is_checked_without_a_sign_of_an_outage(self, state, checked):
+        bench = HubBench("o Hoo")
+        bench.put(2, "suspect")
+        assert recipients(Suspect, bench.receive_state(node(2, 1, state))) == checked
+
+    def test_member_that_is_gone_is_not_asked(self, bench):
+        bench.put(2, "left")
+        assert asked(bench, self.ACCUSATION) == []
+
     @pytest.mark.parametrize(("role", "checked_count"), [("o", 64), ("d", 2)])
     def test_suspicions_beyond_the_rate_limit_apply_at_once(self, monkeypatch, role, checked_count):
         monkeypatch.setattr("gossip.swim.accusation_check.CHECKS_BURST", 64)
