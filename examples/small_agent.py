@@ -92,7 +92,7 @@ async def run(name: str, address: str, service: str, peers: list[str]) -> None:
     async with gossip, DnsServer(directory, DnsConfig()) as dns:
         await dns.start([(address, DNS_PORT)])
         while peers and not (await gossip.join(peers)).contacted:
-            print(f"{name} cannot reach {', '.join(peers)} yet", flush=True)
+            print(f"{name} is waiting for {', '.join(peers)}", flush=True)
             await asyncio.sleep(1)
         print(f"{name} is ready", flush=True)
         await asyncio.Event().wait()
