@@ -33,8 +33,8 @@ A command without a usage line takes only flags."""
 CLIENT_FLAGS: Final = """\
 ## Client flags
 
-These flags control the connection to an agent. A command that contacts an agent accepts all of
-them, unless its section says otherwise."""
+These flags control the connection to an agent. Every command accepts all of them, unless its
+section says otherwise."""
 OUTPUT_FLAGS: Final = ("format", "meta")
 
 
@@ -115,14 +115,13 @@ def _describe(
             yield f"**{title}**: {', '.join(linked)}" if linked else f"**{title}**"
         if rows := [row for row in map(_row, flags) if row not in links]:
             yield _table(rows)
-    if len(own) < len(connection):
-        accepted = {flag.names[0] for flag in _flags(command)}
-        missing = [f"`-{name}`" for name in client_rows.values() if name not in accepted]
-        exceptions = f", except {', '.join(missing)}" if missing else ""
-        shared.append(f"the [client flags](#client-flags){exceptions}")
     if shared:
-        *others, last = shared
-        yield f"Accepts {', '.join(others)} and {last}." if others else f"Accepts {last}."
+        yield f"Accepts {', '.join(shared)}."
+    accepted = {flag.names[0] for flag in _flags(command)}
+    if len(own) == len(connection):
+        yield "Takes no [client flags](#client-flags)."
+    elif missing := [f"`-{name}`" for name in client_rows.values() if name not in accepted]:
+        yield f"Lacks the [client flags](#client-flags) {', '.join(missing)}."
 
 
 def _links(path: str, commands: dict[str, GoCommand]) -> dict[str, str]:

@@ -12,7 +12,8 @@ def test_cli_page_is_up_to_date() -> None:
 def test_nested_command_has_a_section_with_its_flags() -> None:
     section = reference().partition("\n### acl token create\n")[2].partition("\n#")[0]
     assert "| `-policy-name=" in section
-    assert "[`-meta`](#output-flags) and the [client flags](#client-flags)." in section
+    assert "[`-meta`](#output-flags)" in section
+    assert "client flags" not in section
 
 
 def test_update_command_describes_only_the_flags_that_differ_from_create() -> None:
@@ -24,7 +25,7 @@ def test_update_command_describes_only_the_flags_that_differ_from_create() -> No
 
 def test_command_names_the_client_flags_that_it_lacks() -> None:
     section = reference().partition("\n## join\n")[2].partition("\n#")[0]
-    assert "(#client-flags), except `-datacenter`, `-namespace`, `-stale`." in section
+    assert "(#client-flags) `-datacenter`, `-namespace`, `-stale`." in section
 
 
 def test_client_flags_are_described_once() -> None:

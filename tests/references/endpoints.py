@@ -29,6 +29,7 @@ This table lists every endpoint of the [HTTP API](api.md). The permissions apply
   the response is 403. `intention` is the `intentions` field of the destination's `service` rule.
   [Some writes](../operate/acl.md), such as registering a proxy, need a second permission.
 - *Filtered* means that the request succeeds, but omits the results that the token cannot read.
+  Unless the row says otherwise, a result needs `node:read` and `service:read`.
 - *Any token* includes the anonymous token. *None* also accepts a token that does not exist.
 
 The last column marks the endpoints that `?dc=NAME` forwards to another datacenter. For parameters
