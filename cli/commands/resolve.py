@@ -310,6 +310,11 @@ def _routing(client: Client, name: ServiceName) -> Json:
         return None
 
 
+def _datacenter_query(name: ServiceName | NodeName) -> list[tuple[str, str]]:
+    # Without `leader`, `discovery_max_stale` would hide that the datacenter is unreachable.
+    return [("dc", name.datacenter), ("leader", "")] if name.datacenter else []
+
+
 def _listed_instances(
     client: Client, name: ServiceName, address_type: int | None, settings: Json
 ) -> list[Instance]:
@@ -318,7 +323,7 @@ def _listed_instances(
     These are the names in other datacenters and those of the service mesh, to which no routing
     policy applies.
     """
-    query = [("dc", name.datacenter)] if name.datacenter else []
+    query = _datacenter_query(name)
     kind = "connect" if name.service.startswith(CONNECT) else "service"
     service = path_segment(name.service.removeprefix(CONNECT))
     path = f"/v1/health/{kind}/{service}"
@@ -420,7 +425,7 @@ def _node_notes(
     has_acls, is_missing = settings.get("ACLsEnabled"), reply.header.rcode == NXDOMAIN
     node = None
     if name.datacenter or (has_acls and is_missing):
-        query = [("dc", name.datacenter)] if name.datacenter else []
+        query = _datacenter_query(name)
         path = f"/v1/catalog/node/{path_segment(name.node)}"
         node = client.read(path, query, timeout_s=REMOTE_TIMEOUT_S).value
     if not is_missing:

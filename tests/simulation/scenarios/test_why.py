@@ -182,3 +182,19 @@ def test_doctor_on_a_cloned_host_starts_with_the_copied_id_and_advises_no_new_se
     output = run_cli(c2, "doctor").output
     assert re.search("copied|same node ID", output.splitlines()[0]), output
     assert "-bootstrap-expect" not in output
+
+
+def test_result_from_a_servers_shared_watch_is_stale_soon_after_a_datacenter_goes_silent(cluster):
+    s1, c1, c2, t1 = cluster.start("s1 c1 c2 t1", discovery_max_stale="10m")
+    t1.register("db", 5432)
+    s1.put("routing/db", {"Failover": ["db.service.dc2"]})
+    cluster.advance(10)
+    assert_explained(c1, "db.service.dc2", "comes from dc2")
+
+    cluster.isolate(t1)
+    cluster.advance(5)
+    for node in c1, c2:
+        for name in "db", "db.service.dc2":
+            assert_explained(node, name, t1.ip, "stale")
+    cluster.heal()
+    cluster.wait_until(lambda: "stale" not in str(explanations(c2, "db")))
