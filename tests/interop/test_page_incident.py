@@ -166,3 +166,25 @@ def test_healthy_overview_confirms_the_last_change(browser: Browser, tmp_path: P
         agent.register(Name="web", Port=80)
         tab = browser.open(f"http://{agent.address}:8500/ui/")
         tab.wait_for("All is well", "Nothing has broken since the last catalog change")
+
+
+def test_timeline_gives_a_cause_the_color_of_its_worst_effect(page):
+    script = """(async () => {
+        const { timeline } = await import("/ui/assets/timeline.js");
+        const entry = (Severity, then = []) => {
+            const one = { Name: "n1", Severity, Since: new Date().toISOString() };
+            return { one, all: [one], then, changes: [] };
+        };
+        return [[], [entry("outage")]].map((effects) =>
+            JSON.stringify(timeline("dc1", [entry("degraded", effects)], [])).includes("outage"));
+    })()"""
+    assert page.run(script) == [False, True]
+
+
+def test_query_without_a_local_instance_is_shown_with_its_failover(incident, page):
+    query = {"Name": "main", "Service": {"Service": "ledger", "Failover": {"NearestN": 1}}}
+    incident.app2.http("/v1/query", method="POST", body=query)
+    page.go(f"http://{incident.app2.address}:8500/ui/")
+    page.wait_for("main.query has no local instance, and uses its failover")
+    page.click("main.query")
+    page.wait_for("No local instance: asks the nearest datacenter")
