@@ -1,16 +1,28 @@
-"""Stage an incident among 150 hosts, and save the pictures of the map for the manual. Needs root.
+"""Stage an incident among 150 hosts, and save the screenshots for the manual. Needs root.
 
 python -m bench.ui.screenshots docs/images
+
+The UI uses the system's font. The manual's pictures have Inter (Debian: fonts-inter).
 """
 
 import argparse
 import base64
+import subprocess
 import tempfile
 import time
 from pathlib import Path
 
 from bench.lib.namespace import enter_namespace
-from bench.ui.fleet import ZONES, Fleet, check_of, running_fleet, service_of, start_server, zone_of
+from bench.ui.fleet import (
+    SERVICES,
+    ZONES,
+    Fleet,
+    check_of,
+    running_fleet,
+    service_of,
+    start_server,
+    zone_of,
+)
 from svcmesh.catalog.records import NODE_MAINTENANCE, CheckRecord, ServiceRecord
 from tests.interop.browser import Browser, Page
 from tests.interop.processes import killed_on_exit
@@ -36,6 +48,24 @@ def stage_incident(fleet: Fleet) -> None:
     time.sleep(10)
     silent = next(host for host in fleet.hosts[70:] if zone_of(host) == ZONES[2])
     fleet.stand_ins.suspect(silent, by=fleet.hosts[1])
+
+
+def stage_routing(fleet: Fleet) -> None:
+    """Add routing policies. The one of `payments` fails over, because of the incident."""
+    policies = {
+        "payments": {"Failover": [f"payments.service.{DATACENTERS[1]}"]},
+        "search": {"Prefer": "zone"},
+        "api": {"FailOpen": True},
+    }
+    for name, policy in policies.items():
+        fleet.agent.http(f"/v1/routing/{name}", method="PUT", body=policy)
+
+
+def stage_lookups(fleet: Fleet) -> None:
+    """Look up every service but `mail`."""
+    names = [f"{name}.service.consul" for name in SERVICES if name != "mail"]
+    dig = "dig", f"@{fleet.agent.address}", "-p", "8600"
+    subprocess.run([*dig, *names], check=True, capture_output=True)
 
 
 def save(page: Page, path: Path, height: int) -> None:
@@ -72,6 +102,12 @@ def main() -> None:
             page.click("Nodes")
             page.wait_for("Round trip")
             save(page, directory / "map.webp", 540)
+            remote[1].register(Name="payments", Port=8080)
+            stage_routing(fleet)
+            stage_lookups(fleet)
+            page.click("Services")
+            page.wait_for("Failover in effect", "1 client")
+            save(page, directory / "services.webp", 565)
 
 
 if __name__ == "__main__":
