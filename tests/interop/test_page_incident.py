@@ -181,10 +181,10 @@ def test_timeline_gives_a_cause_the_color_of_its_worst_effect(page):
     assert page.run(script) == [False, True]
 
 
-def test_query_without_a_local_instance_is_shown_with_its_failover(incident, page):
+def test_query_without_a_local_instance_is_shown_with_its_failover(incident, browser):
     query = {"Name": "main", "Service": {"Service": "ledger", "Failover": {"NearestN": 1}}}
     incident.app2.http("/v1/query", method="POST", body=query)
-    page.go(f"http://{incident.app2.address}:8500/ui/")
+    page = browser.open(f"http://{incident.app2.address}:8500/ui/")
     page.wait_for("main.query has no local instance, and uses its failover")
     page.click("main.query")
     page.wait_for("No local instance: asks the nearest datacenter")

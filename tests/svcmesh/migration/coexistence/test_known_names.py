@@ -20,6 +20,8 @@ async def test_names_are_known_from_either_the_catalog_or_the_history():
         query = {"Name": "main", "Service": {"Service": "db"}}
         query_id = (await server.http("POST", "/v1/query", query)).json["ID"]
         assert found_in(parts.view, no_history) == NAMES
+        await server.put("/v1/routing/shop", {"Prefer": "zone"})
+        assert {"db", "shop"} <= {*known_names(parts.view, no_history, Resource.SERVICE)}
 
         await server.put("/v1/catalog/deregister", node)
         await server.http("DELETE", f"/v1/query/{query_id}")
