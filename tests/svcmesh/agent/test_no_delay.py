@@ -11,7 +11,7 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.kept_sockets import KEPT_SOCKETS
 from svcmesh.net.http.listeners import TcpAddress, listen_early, listener_names
 from svcmesh.net.http.settings import UnixSocketSettings
-from svcmesh.net.rpc.pool import _begin_enrollment
+from svcmesh.net.rpc.pool import _connect_socket
 from svcmesh.store.server.status import fetch_status
 from tests.builders import new_rpc_pool
 from tests.networks import OWN_ADDRESS
@@ -68,8 +68,9 @@ async def test_accepted_queued_and_dialed_connections_have_no_delay(tmp_path):
         local, remote = zip(*ends_without_delay(), strict=True)
         assert (OWN_ADDRESS, RPC) in local
         assert (OWN_ADDRESS, RPC) in remote
-        with await _begin_enrollment((OWN_ADDRESS, RPC)) as enrolling:
-            assert enrolling.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+        # Enrollments and calls to other datacenters create their own sockets.
+        with await _connect_socket((OWN_ADDRESS, RPC)) as dialed:
+            assert dialed.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
     finally:
         await pool.close()
         await agent.close()
