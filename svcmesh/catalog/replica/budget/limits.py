@@ -50,6 +50,9 @@ class _Meter:
         is_new_burst = is_idle and not self.level(now=now)
         self._log_size_max = size if is_new_burst else max(size, self._log_size_max)
 
+    def exceeds_log(self, size_min: int, *, now: float) -> bool:
+        return self.level(now=now) > max(size_min, self._log_size_max)
+
     def exceeds(self, burst: int, *, now: float) -> bool:
         return self.level(now=now) > burst + BURST_WRITES_PER_RECORD * self._log_size_max
 
@@ -89,6 +92,10 @@ class WriteBudget:
 
     def has_bytes(self, *, now: float) -> bool:
         return not self._bytes.exceeds(BURST_BYTES, now=now)
+
+    def is_rewriting_log(self, *, now: float) -> bool:
+        """Return whether the recent writes are large, and larger than an import of the log."""
+        return self._bytes.exceeds_log(BURST_BYTES, now=now)
 
     def spend_broadcast(self, *, now: float) -> None:
         """Charge a broadcast after which no write is waiting."""

@@ -25,7 +25,7 @@ from svcmesh.lib.loop.streak import Streak
 
 TICK_S: Final = 1 / BROADCASTS_PER_S
 DELAYED_S: Final = 1.0
-"""A log counts as delayed for this long after a write last had to wait."""
+"""A log counts as delayed for this long after a write last had to wait, or to be fetched."""
 
 Rumor = Pages | Summaries
 
@@ -44,6 +44,7 @@ class PacedLog:
         self._written_through = 0
         self._batch_through = 0
         """The sequence number at the end of the latest batch, which may still be leaving."""
+        self._announced_through = 0
         self._budget = WriteBudget(now=now)
         self._repeats = RepeatDetector(now=now)
         self._busiest = BusiestTracker()
@@ -97,9 +98,14 @@ class PacedLog:
         if self.schedule(now=now) > now:
             return [], 0
         log, room_bytes = self._log(), self._config.datagram_bytes_max - ENVELOPE_BYTES
+        continues_batch = self.sent_through < self._batch_through
         rumors, records = self._out.take_rumors(log, self._config, mode)
         copies = self.copies.take_pages(log, through=self.sent_through, bytes_max=room_bytes)
         rumors = [*(Pages((page,), is_answer=False) for page in copies), *rumors]
+        is_long = continues_batch or self.has_unsent
+        may_announce = is_long and self.is_limited and mode is BroadcastMode.DIRECT
+        if may_announce and self._budget.is_rewriting_log(now=now):
+            rumors = self._announce(log, now)
         self._batch_through, self._tick_at = log.through, now + TICK_S
         if not self.has_unsent:
             self._budget.spend_broadcast(now=now)
@@ -112,6 +118,16 @@ class PacedLog:
         """Return the message that tells all agents about a write loop, if that has lasted."""
         busiest = self._busiest.take_report(has_bytes=self._budget.has_bytes(now=now), now=now)
         return None if busiest is None else self._marked(self._empty_page(), busiest)
+
+    def _announce(self, log: Log, now: float) -> list[Rumor]:
+        """Return the announcement of a long batch, once, so that agents fetch it at their own pace.
+
+        Unlike the tree, a direct broadcast has no flow control. Merely reading the datagrams of an
+        endless loop would make an agent with a small CPU limit miss its pings.
+        """
+        self._delays.note(now=now)
+        is_new, self._announced_through = self._announced_through < log.through, log.through
+        return [self._out.announcement(log)] if is_new else []
 
     def _with_delays(self, rumors: list[Rumor]) -> list[Rumor]:
         """Add a `Delay` to each page. An announcement cannot have one, so it gets an empty page."""

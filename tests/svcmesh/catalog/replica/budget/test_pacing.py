@@ -9,7 +9,7 @@ from svcmesh.catalog.replica.budget import limits, pacing
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Entry, Origin
 from svcmesh.catalog.replica.external.space import ExternalSpace
-from svcmesh.catalog.replica.messages import Pages
+from svcmesh.catalog.replica.messages import Pages, Summaries
 from tests.svcmesh.catalog.replica.budget.test_write_budget import CRITICAL, check_of
 from tests.svcmesh.catalog.replica.rows import service
 
@@ -20,6 +20,7 @@ WRITER = Origin("writer", 1)
 class Writer:
     def __init__(self):
         self.space, self.now, self.clock = ExternalSpace(), 0.0, 0
+        self.mode = BroadcastMode.DIRECT
         log = self.space.log(WRITER)
         self.out = pacing.PacedLog(ReplicaConfig(), lambda: log, is_external=True, now=self.now)
 
@@ -37,7 +38,7 @@ class Writer:
         """Return the messages that are sent in this time."""
         sent = []
         for _ in range(round(seconds / STEP_S)):
-            sent += self.out.take(BroadcastMode.DIRECT, now=self.now)[0]
+            sent += self.out.take(self.mode, now=self.now)[0]
             self.now += STEP_S
         return sent
 
@@ -91,6 +92,27 @@ def test_batch_that_waited_has_a_delay_although_it_belongs_to_no_loop(monkeypatc
     writer.run()
     writer.write(service("second"))
     assert [one.pages[0].delay.sent_through for one in writer.run(1)] == [2]
+
+
+@pytest.mark.parametrize(
+    ("pages", "passes", "mode", "is_stopping", "is_announced"),
+    [
+        (3 * RUMORS_MAX, 2, BroadcastMode.DIRECT, False, True),
+        (RUMORS_MAX, 2, BroadcastMode.DIRECT, False, False),
+        (3 * RUMORS_MAX, 1, BroadcastMode.DIRECT, False, False),
+        (3 * RUMORS_MAX, 2, BroadcastMode.TREE, False, False),
+        (3 * RUMORS_MAX, 2, BroadcastMode.DIRECT, True, False),
+    ],
+)
+def test_only_a_long_direct_batch_that_rewrites_the_log_is_announced_instead_of_sent(
+    monkeypatch, pages, passes, mode, is_stopping, is_announced
+):
+    monkeypatch.setattr(limits, "BURST_BYTES", 1000)
+    writer = Writer()
+    writer.mode, writer.out.is_limited = mode, not is_stopping
+    writer.write(*pages_of_services(pages) * passes)
+    kinds = [type(one) for one in writer.run(1)]
+    assert kinds == ([Pages, Summaries] if is_announced else [Pages] * pages)
 
 
 def test_stopping_writer_sends_without_a_pause_but_in_bounded_steps(writer):

@@ -245,7 +245,7 @@ def test_deployment_of_one_instance_after_another_is_never_delayed(pair, monkeyp
 
 
 @pytest.mark.slow
-def test_large_import_its_repetition_and_its_removal_are_never_delayed(pair):
+def test_large_import_its_repetition_and_its_removal_arrive_at_once(pair):
     names = [str(n) for n in range(1500)]
     for version in 1, 2, None:
         for name in names:
@@ -254,4 +254,5 @@ def test_large_import_its_repetition_and_its_removal_are_never_delayed(pair):
             else:
                 pair.delete(Kind.SERVICE, name)
         pair.wait_for(within_s=1)
-        assert not pair.is_delayed
+    pair.run(10)
+    assert pair.reported == []
