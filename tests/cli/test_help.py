@@ -20,7 +20,7 @@ def test_main_help_describes_the_program_and_starts_with_everyday_commands(run: 
     assert "service discovery" in introduction
     assert "svcmesh agent -dev" in introduction
     names = re.findall(r"^    ([a-z-]+)  ", listing, re.MULTILINE)
-    assert names[:5] == ["agent", "init", "members", "services", "doctor"]
+    assert names[:6] == ["agent", "init", "join", "members", "services", "doctor"]
     assert sorted(names) == sorted(ROOT.entries)
     assert "\n\n  Security\n    join-token" in listing
     assert "svcmesh -autocomplete-install" in listing

@@ -264,7 +264,7 @@ def test_remote_lookup_is_filtered_by_the_callers_token() -> None:
         )
         TOKEN.set(token)
         _, found, *_ = await handler_of(names.methods, "names.service")(["web", None, "", 0.0], 1.0)
-        _, node, _ = await handler_of(names.methods, "names.node")(["a", None, "", 0.0], 1.0)
+        _, node, *_ = await handler_of(names.methods, "names.node")(["a", None, "", 0.0], 1.0)
         return len(found), node is not None
 
     assert asyncio.run(ask("see")) == (1, True)
