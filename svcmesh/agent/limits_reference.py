@@ -160,7 +160,8 @@ addresses, 600 with node names of 17 characters, and 400 with IPv6 service addre
 | DNS response forwarded by BIND \
 | 100 records of one type, or [BIND's `max-records-per-type`](../discovery/dns-forwarding.md) \
 | SERVFAIL from BIND | |
-| Instances of a service in a remote datacenter, over DNS | {INSTANCES_MAX:,} | random subset | |
+| Instances of a service in a remote datacenter, over DNS | {INSTANCES_MAX:,} \
+| one random subset for each local server | |
 | The same, in the result of a prepared query | {ROWS_MAX:,} | subset | |
 | DNS queries that wait for one remote datacenter | {remote_dns.WAITING_MAX:,}, for \
 {remote_dns.FETCHING_MAX} names | a stale answer, or SERVFAIL | |
