@@ -123,7 +123,7 @@ def test_why_gives_the_reasons_of_the_name_and_not_those_of_its_service(svcmesh)
     assert "because it has no tag replica" in output
     assert "because its check service:b (Service 'db' check) is warning" in output
     assert "because its check" not in svcmesh("why", "lenient.query")
-    assert "fails over to other datacenters" in svcmesh("why", "far.query")
+    assert "has asked no other datacenter" in svcmesh("why", "far.query")
 
 
 def test_tag_check_of_the_python_client_is_shown_as_on_or_off(svcmesh, agent):
