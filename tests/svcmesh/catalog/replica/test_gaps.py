@@ -61,6 +61,20 @@ def test_end_of_a_batch_is_requested_only_when_its_pages_stop_arriving(agent):
     assert requests(agent, gaps.NEXT_PAGE_S) == [("a", 4)]
 
 
+@pytest.mark.parametrize(("is_slow", "count"), [(False, 1), (True, 0)])
+def test_slow_agent_sends_no_second_request_for_a_later_announcement(agent, is_slow, count):
+    if is_slow:
+        agent.replica.limit_pages(4096)
+    agent.receive(announcement("a", 2))
+    agent.run(0.6)
+    agent.clear()
+    agent.receive(announcement("a", 3))
+    assert len(agent.messages(Wants)) == count
+    agent.clear()
+    agent.receive(Pages((write(2),), is_answer=True))
+    assert [one.wants[0].after for _, one in agent.messages(Wants)] == [2]
+
+
 def test_gaps_share_a_request_and_wait_for_the_one_in_flight(agent):
     agent.receive(broadcast(write(3), write(3, "b")))
     assert requests(agent) == [("a", 1, 1)]
