@@ -8,6 +8,7 @@ disk remain. The journal is written in the background. The agent that accepts a 
 import asyncio
 import logging
 from collections import Counter
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -21,7 +22,7 @@ from svcmesh.lib.disk.journal import HEADER_2, Journal
 from svcmesh.lib.loop.bounded_dict import RepeatSuppressor
 from svcmesh.lib.loop.events import is_set_within
 from svcmesh.lib.loop.send_budget import SendBudget
-from svcmesh.lib.loop.threads import WorkerThread
+from svcmesh.lib.loop.threads import ThreadPacer, WorkerThread
 
 logger = logging.getLogger("agent.catalog")
 
@@ -49,8 +50,9 @@ _STOPPED: Final = (
 class TransactionJournal:
     """Appends transactions to a journal, and compacts it. All calls block."""
 
-    def __init__(self, journal: Journal, replay: Replay) -> None:
-        """`replay` is the result of reading `journal`."""
+    def __init__(self, journal: Journal, replay: Replay, is_awaited: Callable[[], bool]) -> None:
+        """`replay` is the result of reading `journal`. See `ThreadPacer` for `is_awaited`."""
+        self._is_awaited = is_awaited
         journal.header = HEADER_2
         self._journal, self._is_appendable = journal, replay.is_appendable
         self._row_count, self._queries = replay.row_count, Counter(replay.query_ids)
@@ -98,11 +100,12 @@ class TransactionJournal:
             self._rewrite(None)
 
     def _rewrite(self, changes: Transaction | None) -> None:
-        content = replay_untrusted(self._journal.values).content
+        pacer = ThreadPacer(self._is_awaited)
+        content = replay_untrusted(self._journal.values, on_batch=pacer.end_step).content
         if changes is not None:
             content.update(changes)
             content.drop_removals()
-        values = content.pack(after=0)
+        values = content.pack(after=0, on_batch=pacer.end_step)
         self._journal.replace(values)
         self._row_count = self._size_bytes = 0
         self._queries.clear()
@@ -141,7 +144,7 @@ class ExternalFile:
     ) -> None:
         """`replay` is the result of reading `journal`."""
         self._loop = asyncio.get_running_loop()
-        self._journal, self._store = TransactionJournal(journal, replay), store
+        self._journal, self._store = TransactionJournal(journal, replay, self._has_waiter), store
         self._datacenter, self._is_server = datacenter, is_server
         self.unshared_ms = self._saved_unshared_ms = replay.content.unshared_ms
         """The value of `Transaction.unshared_ms` for the next commit."""
@@ -211,6 +214,9 @@ class ExternalFile:
         self._is_changed.set()
         self._is_awaited.set()
         await self._task
+
+    def _has_waiter(self) -> bool:
+        return bool(self._waiting) or self._is_closing
 
     async def _run(self) -> None:
         while not self._is_closing:

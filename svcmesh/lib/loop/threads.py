@@ -8,13 +8,18 @@ for CPU-bound work.
 import asyncio
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from importlib import import_module
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
+
+SLOW_STEP_S: Final = 0.08
+"""A step of a few milliseconds takes this long only in a process that is short of CPU time."""
+PAUSE_S: Final = 0.4
 
 
 async def in_thread(call: Callable[[], T]) -> T:
@@ -58,6 +63,22 @@ def _work(jobs: SimpleQueue[Callable[[], None] | None]) -> None:
     while (job := jobs.get()) is not None:
         job()
         del job  # It refers to the call's arguments and result, which can be large.
+
+
+class ThreadPacer:
+    """Pauses a thread's long computation after each slow step, unless `is_awaited()`.
+
+    While a thread computes, the event loop waits for the GIL after every system call. Under a small
+    CPU quota, it then reads too few datagrams to answer pings in time.
+    """
+
+    def __init__(self, is_awaited: Callable[[], bool]) -> None:
+        self._is_awaited, self._began_at = is_awaited, time.monotonic()
+
+    def end_step(self) -> None:
+        if time.monotonic() - self._began_at >= SLOW_STEP_S and not self._is_awaited():
+            time.sleep(PAUSE_S)
+        self._began_at = time.monotonic()
 
 
 def prefetch(values: Iterator[T]) -> Iterator[T]:

@@ -8,7 +8,7 @@ earlier releases stored. `svcmesh/catalog/external/journal_writer.py` does the I
 
 import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
@@ -140,7 +140,7 @@ class Transaction(Struct):
             for origin, group in groupby(reversed(step), attrgetter("node_id", "epoch")):
                 yield Origin(*origin), [row.entry() for row in group]
 
-    def pack(self, *, after: int) -> dict[str, bytes]:
+    def pack(self, *, after: int, on_batch: Callable[[], None] = lambda: None) -> dict[str, bytes]:
         """Encode the transaction as the values to append to a journal that has `after` values."""
         batches: list[bytes] = []
         rows: list[object] = []
@@ -149,6 +149,7 @@ class Transaction(Struct):
             if size_bytes >= BATCH_BYTES:
                 batches.append(_pack_batch(rows, None))
                 rows, size_bytes = [], 0
+                on_batch()
             rows.append(astuple(row))
             size_bytes += row.size_bytes
         removed = [key for key, row in self.rows.items() if row is None]
@@ -192,13 +193,16 @@ def fits_unpacked_untrusted(values: Mapping[str, bytes], *, bytes_max: int) -> b
     return True
 
 
-def replay_untrusted(values: Mapping[str, bytes]) -> Replay:
+def replay_untrusted(
+    values: Mapping[str, bytes], *, on_batch: Callable[[], None] = lambda: None
+) -> Replay:
     """Apply a journal's complete transactions in order, and skip unreadable values."""
     if any(name.startswith((_RECORD, _VERSION)) for name in values):
         # An earlier release wrote last. Any batches are from before a downgrade.
         return _replay_single_values(values)
     replay, pending, has_commit = Replay(), Transaction(), False
     for value in batches_of(values).values():
+        on_batch()
         try:
             batch: _Batch = _unpack(value, _Batch)
         except DecodeError:

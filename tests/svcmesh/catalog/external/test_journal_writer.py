@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import wraps
 from itertools import count, pairwise
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -20,6 +21,7 @@ from svcmesh.catalog.replica.entries import Entry
 from svcmesh.catalog.replica.external.journal_format import Transaction, replay_untrusted
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.journal import HEADER_2, Journal
+from svcmesh.lib.loop import threads
 from tests import virtual
 from tests.patience import until
 from tests.svcmesh.catalog.replica.external.stores import Agent, entry, key, origin
@@ -195,6 +197,24 @@ def test_journal_is_compacted_only_once_it_has_grown(tmp_path, monkeypatch, limi
     assert run(tmp_path, nothing) == {"q39"}
 
 
+def test_slow_compaction_pauses_unless_a_caller_waits(tmp_path, monkeypatch):
+    pauses = []
+    clock = SimpleNamespace(monotonic=count().__next__, sleep=pauses.append)
+    monkeypatch.setattr(threads, "time", clock)
+    monkeypatch.setattr(journal_writer, "SPARE_ROWS", -100)  # Every commit compacts.
+
+    async def work(catalog):
+        for name in "ab":
+            catalog.put_external("", query_record(name, number=1))
+            await catalog.flush()
+        assert pauses == []
+        catalog.put_external("", query_record("c", number=1))
+        await until(lambda: pauses)
+
+    run(tmp_path, work)
+    assert run(tmp_path, nothing) == {"c"}
+
+
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize(("token", "row_count"), [("accessor:a", 1), ("", 1), ("secret", 2)])
 def test_replaced_token_of_a_query_leaves_the_disk(tmp_path, restarts, token, row_count):
@@ -227,7 +247,7 @@ def ids(path):
 
 def reopen(path):
     journal = Journal(path)
-    return TransactionJournal(journal, replay_untrusted(journal.load()))
+    return TransactionJournal(journal, replay_untrusted(journal.load()), lambda: True)
 
 
 def changes(*entries):

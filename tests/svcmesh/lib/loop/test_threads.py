@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from svcmesh.lib.loop import threads
 from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.lib.loop.threads import WorkerThread, import_in_thread, in_thread, prefetch
 
@@ -111,3 +112,14 @@ async def test_callbacks_that_a_fast_call_scheduled_run_before_its_result_is_ret
     loop, called = asyncio.get_running_loop(), list[int]()
     await in_thread(lambda: loop.call_soon_threadsafe(called.append, 1))
     assert called == [1]
+
+
+def test_computation_pauses_only_after_a_slow_step(monkeypatch):
+    now, pauses = 0.0, []
+    clock = SimpleNamespace(monotonic=lambda: now, sleep=lambda _: pauses.append(now))
+    monkeypatch.setattr(threads, "time", clock)
+    pacer = threads.ThreadPacer(is_awaited=lambda: False)
+    for step_s in (0.0625, 0.0625, 0.125, 0.0625):
+        now += step_s
+        pacer.end_step()
+    assert pauses == [0.25]
