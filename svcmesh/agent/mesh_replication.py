@@ -133,7 +133,7 @@ class MeshReplicator:
         *,
         primary: str,
         datacenter: str,
-        status: AclReplicationStatus | None = None,
+        status: AclReplicationStatus | None,
     ) -> None:
         """Create a replicator from the datacenter `primary` to the local one, `datacenter`.
 

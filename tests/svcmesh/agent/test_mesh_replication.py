@@ -58,7 +58,9 @@ def primary_of(store: FakeMeshStore) -> PrimaryMesh:
 
 
 def replicator_of(store: FakeMeshStore, primary: PrimaryMesh) -> MeshReplicator:
-    return MeshReplicator(store, Remote(primary), None, primary="dc1", datacenter="dc2")
+    return MeshReplicator(
+        store, Remote(primary), None, primary="dc1", datacenter="dc2", status=None
+    )
 
 
 async def test_intentions_roots_and_deletions_are_replicated() -> None:
