@@ -44,7 +44,7 @@ def with_module(page, name, code):
 
 
 def test_warning_of_a_service_does_not_replace_its_outage(agent, page):
-    agent.register(Name="pay", Port=80, EnableTagOverride=True, Check={"TTL": "1h"})
+    agent.register(Name="pay", Port=80, Address="not a host", Check={"TTL": "1h"})
     for status in "pass", "fail":
         agent.http(f"/v1/agent/check/{status}/service:pay", method="PUT")
     page.go(f"{UI}/now")
