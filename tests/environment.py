@@ -29,8 +29,6 @@ FIXED = {
     "LANG": "C.UTF-8",
     # Without this, Python on macOS would use the proxy in the system settings.
     "no_proxy": "*",
-    # No test needs a public CA, and loading them doubles the time that aiohttp takes to import.
-    "SSL_CERT_FILE": os.devnull,
     # Turn off the update checks of HashiCorp's programs, and botocore's metadata requests.
     "CHECKPOINT_DISABLE": "1",
     "AWS_EC2_METADATA_DISABLED": "true",

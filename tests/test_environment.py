@@ -25,4 +25,4 @@ def test_only_downloads_get_the_users_variables(tmp_path):
     assert hidden.items().isdisjoint(for_tests.items())
     assert (hour, for_tests["TMPDIR"]) == (0, "/tmp")
     assert hidden.items() <= for_downloads.items()
-    assert for_downloads.keys().isdisjoint(["no_proxy", "SSL_CERT_FILE"])
+    assert "no_proxy" not in for_downloads
