@@ -16,9 +16,9 @@ MANY = [service(f"s{n}", padding_bytes=900) for n in range(40)]
 SMALL_PAGES = ReplicaConfig(page_bytes=2048)
 
 
-def established(latency_s: float = 0.02) -> tuple[Cluster, Agent]:
+def established(latency_s: float = 0.02, *, seed: int = 1) -> tuple[Cluster, Agent]:
     link = Link(latency_s_min=latency_s, latency_s_max=latency_s)
-    cluster = Cluster(1, config=SMALL_PAGES, link=link)
+    cluster = Cluster(seed, config=SMALL_PAGES, link=link)
     old = cluster.start("old", *MANY)
     cluster.run(1.0)
     return cluster, old
@@ -72,8 +72,9 @@ def test_agents_stay_unready_while_an_alive_peer_does_not_reply(count: int) -> N
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_catalog_is_partial_until_a_peer_that_failed_midway_returns(count: int) -> None:
-    cluster, old = established()
+@pytest.mark.parametrize("seed", range(1, 11))
+def test_catalog_is_partial_until_a_peer_that_failed_midway_returns(count: int, seed: int) -> None:
+    cluster, old = established(seed=seed)
     agents = [cluster.start(f"new{n}") for n in range(count)]
     run_until_midway(cluster, agents[0])
     cluster.partition([old], agents)
