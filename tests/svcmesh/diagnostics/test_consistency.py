@@ -54,11 +54,10 @@ def test_lagging_replica_reports_the_difference_until_repaired() -> None:
     for version in range(2, 5):
         cluster.put(other, service("web", version))
         cluster.run(0.1)
-    cluster.network.link = Link()
-    while subject.report().agrees:
-        cluster.run(0.001)
-    (peer,) = subject.report().peers
-    cluster.run_until(lambda: bool(subject.report().peers[0].differences), limit_s=1.0)
+    # The difference is known for one round trip, which must be longer than the polling interval.
+    cluster.network.link = Link(latency_s_min=0.02, latency_s_max=0.02)
+    cluster.run_until(lambda: bool(subject.report().peers[0].differences), limit_s=3.0)
+    assert not subject.report().agrees
     (peer,) = subject.report().peers
     (difference,) = peer.differences
     assert difference.node == other.node_id
