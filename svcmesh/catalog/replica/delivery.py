@@ -190,6 +190,12 @@ class Delivery:
             if peers := [*hubs, *self._neighbors()]:
                 self._send(peers, rumor)
 
+    def announce_own_records(self, *, now: float) -> None:
+        """Tell a small pool the version of the local node's records. See `newcomers.py`."""
+        summary = self._state.own.summary(self._state.own_log.origin.node_id)
+        if summary is not None and self.mode is BroadcastMode.DIRECT:
+            self._broadcast(Summaries((), (summary,), is_answer=False), now)
+
     def forward(self, sender: str | None, new_pages: Sequence[Page], *, now: float) -> None:
         """Forward new records. `sender` is None if they came through the broadcast tree."""
         self._hub_relay.note_received(sender, new_pages, now=now)

@@ -1,9 +1,13 @@
-"""How the records of a peer that joins or returns reach a large pool. No I/O.
+"""How the records of a peer that joins or returns reach the pool. No I/O.
 
 What such a *newcomer* wrote while it had no peers was never broadcast. In a small pool, every agent
 *greets* it: it starts an anti-entropy round at once. In a large pool, that would overload the
 newcomer, so only a few agents greet it. An agent that fetches a newcomer's own records broadcasts
 them on its behalf.
+
+An agent that restarts before it is declared failed is not greeted, because it never stopped being
+a peer. In a large pool, the agent that it syncs with treats it as a newcomer. In a small pool, it
+announces the version of its records after its sync, and the peers that lack them fetch them.
 """
 
 from collections.abc import Iterable

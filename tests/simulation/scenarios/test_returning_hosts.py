@@ -5,7 +5,7 @@ import pytest
 from svcmesh.catalog.catalog import Catalog
 from tests.simulation.clients import NXDOMAIN
 from tests.simulation.kernel.scheduler import scheduler
-from tests.simulation.node import FAILED
+from tests.simulation.node import FAILED, Node
 
 STAY = {"leave_on_terminate": False}
 
@@ -68,6 +68,17 @@ def test_host_that_stayed_up_returns_before_any_records(cluster, deaf, fault, ha
 
     cluster.wait_until(lambda: "c1" in s1.members())
     assert ports(s1) == [80]
+
+
+def test_records_reach_all_agents_at_once_after_a_quick_restart(cluster):
+    *others, c3 = cluster.start("s1 s2 s3 c1 c2 c3", **STAY)
+    for port, stop in enumerate([Node.stop, Node.kill, Node.power_off], start=80):
+        cluster.advance(3)
+        stop(c3)
+        c3.settings["services"] = [{"name": "web", "port": port}]
+        c3.start()
+        cluster.advance(0.5)
+        assert [ports(agent) for agent in others] == [[port]] * len(others)
 
 
 def target(name, weight=1):

@@ -535,6 +535,26 @@ def test_synced_agent_in_a_large_pool_broadcasts_the_records_of_a_newcomer(case)
     assert bool(agent.messages(Relay)) is (case in ("greeted", "syncing peer"))
 
 
+@pytest.mark.parametrize("phase", [SyncPhase.MEETING, SyncPhase.READY])
+def test_syncing_peer_is_also_a_newcomer_if_it_did_not_start_the_round(phase):
+    agent = Agent(**SLOW, **TREE)
+    agent.run(newcomers.NEW_S + 1)
+    agent.receive(Buckets((0,) * BUCKETS, phase=phase))
+    agent.receive(Pages((page("a", 1, service("web")),), is_answer=True))
+    agent.run()
+    assert bool(agent.messages(Relay)) is (phase is SyncPhase.MEETING)
+
+
+@pytest.mark.parametrize("is_small", [True, False])
+def test_agent_announces_its_records_after_a_sync_only_in_a_small_pool(is_small):
+    agent = Agent(**SLOW, **({} if is_small else TREE))
+    agent.call("put_own", service("web"))
+    agent.call("start_over")
+    assert not agent.messages(Summaries)
+    agent.call("expect_no_peers", any_more=True)
+    assert bool(agent.messages(Summaries)) is is_small
+
+
 # External records
 
 
