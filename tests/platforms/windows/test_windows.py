@@ -6,7 +6,6 @@ It uses only the installed package, so it needs none of the other test modules.
 import json
 import os
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -14,6 +13,7 @@ from pathlib import Path
 from urllib.request import urlopen
 
 import click
+import psutil
 import pytest
 from dnslib import DNSRecord
 from svcmesh_cli.groups import UNIX_COMMANDS, LazyGroup
@@ -57,6 +57,11 @@ def run(agent, tmp_path, monkeypatch):
         return output.decode(errors="surrogateescape")
 
     return run
+
+
+def has_process(agent):
+    commands = (process.info["cmdline"] or () for process in psutil.process_iter(["cmdline"]))
+    return any(f"-http-port={agent.http_port}" in command for command in commands)
 
 
 def wait_until(condition):
@@ -230,12 +235,10 @@ def test_dev_agent_leaves_no_process_or_file(is_external, monkeypatch):
         monkeypatch.setenv("PATH", str(PROGRAM.parent), prepend=os.pathsep)
     with dev_agent(timeout_s=120) as agent:
         assert json.loads(get(agent, "/v1/status/leader"))
+        assert has_process(agent)
 
-    def is_stopped():
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", agent.http_port)) != 0
-
-    wait_until(is_stopped)
+    # A connection would prove nothing, because Wine can keep a dead process's socket listening.
+    wait_until(lambda: not has_process(agent))
     assert is_external or not agent.log_path.parent.exists()
 
 
