@@ -61,7 +61,9 @@ def unknown_service_notes(client: Client, name: str) -> Iterator[str]:
         return
     node, _, last = name.rpartition(".")
     if last.lower() not in datacenters:
-        yield from filter(None, [refusal(client, "service", last)])
+        # A name with a dot is either TAG.SERVICE, or a service's whole name.
+        if not node or refusal(client, "service", name):
+            yield from filter(None, [refusal(client, "service", last)])
     elif node:
         yield f"{last} is a datacenter: run `svcmesh why {node}` on an agent there."
     else:

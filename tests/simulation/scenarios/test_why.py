@@ -121,7 +121,7 @@ def test_refused_read_is_reported_as_refused_whether_or_not_the_name_exists(clus
             node.post("query", {"Name": name, "Service": service})
     rules = " ".join(
         f'{subject} {{ policy = "read" }}'
-        for subject in ('agent_prefix ""', 'node_prefix ""', 'query "open"')
+        for subject in ('agent_prefix ""', 'node_prefix ""', 'query "open"', 'service "my.app"')
     )
     s1.put("acl/policy", {"Name": "narrow", "Rules": rules})
     s1.token = s1.put("acl/token", {"Policies": [{"Name": "narrow"}]})["SecretID"]
@@ -132,6 +132,8 @@ def test_refused_read_is_reported_as_refused_whether_or_not_the_name_exists(clus
         assert "set-agent-token" not in str(explanations(s1, name))
     for name in "db", "typo", "db.service.consul", "db.service.dc2":
         assert_explained(s1, name, "lacks service:read")
+    assert "lacks service:read" in run_cli(s1, "why", "primary.db").output
+    assert "lacks service:read" not in run_cli(s1, "why", "my.app").output
     for path in "open", "open?stored-in=dc2":
         assert s1.get(f"agent/why/query/{path}")["Instances"] == []
     assert s1.get("agent/overview")["QueriesFailingOver"] == []
