@@ -14,6 +14,7 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.edits import edits_json, store_edits
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
+from svcmesh.api.common.explanations import uses_consul_catalog
 from svcmesh.api.common.hash_blocking import POLL_INTERVAL_S, with_hash_blocking
 from svcmesh.api.common.parameters import flag
 from svcmesh.api.common.permissions import OPEN, checked_by_handler
@@ -116,7 +117,10 @@ async def _overview(call: Call) -> Response:
     problems, listed = await list_problems(call, found)
     facts = await components.findings.recent_facts()
     instances = await run_sliced(count_instances(components.view, acl_filter))
-    failing_over = await run_sliced(queries_failing_over(components.view, acl_filter))
+    failing_over = []
+    # Only a complete catalog shows that a query has no local instance.
+    if components.readiness.is_whole and not uses_consul_catalog(call):
+        failing_over = await run_sliced(queries_failing_over(components.view, acl_filter))
     single = [
         name for name, count in instances.items() if count == 1 and name not in BUILT_IN_SERVICES
     ]

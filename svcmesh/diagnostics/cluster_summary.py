@@ -7,6 +7,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
+from dnsserver.names import CONNECT
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.rows import ServiceRow
@@ -59,7 +60,8 @@ def queries_failing_over(
         if any(one.is_shown and selection.matches(one) for one in instances):
             continue
         may_read = result_filter.queries
-        if (may_read is None or may_read(row)) and result_filter.service(query.service):
+        service = query.service.removeprefix(CONNECT)
+        if (may_read is None or may_read(row)) and result_filter.service(service):
             found.append(query.name)
     return sorted(found)
 

@@ -124,3 +124,26 @@ def test_overview_names_what_a_primary_takes_down_and_the_queries_that_fail_over
     headline, _ = ask(cluster, s1, "primary.db.service")
     assert headline == "primary.db is down: c1 failed, taking down orders"
     assert s1.get("agent/overview")["QueriesFailingOver"] == ["anywhere"]
+
+
+def test_overview_reports_no_failover_while_the_catalog_is_incomplete(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    s1.register("db", 5432, Check=None)
+    s1.post("query", {"Name": "main", "Service": {"Service": "db", "Failover": {"NearestN": 1}}})
+    cluster.advance(20)
+    cluster.isolate(c1)
+    c1.kill()
+    c1.start()
+    for _ in cluster.during(30, every_s=10):
+        assert c1.get("agent/overview")["QueriesFailingOver"] == []
+
+
+def test_overview_lists_a_mesh_query_only_if_the_token_can_read_its_service(cluster):
+    (s1,) = cluster.start("s1", secure=True)
+    for name in "open", "secret":
+        service = {"Service": name, "Connect": True, "Failover": {"NearestN": 1}}
+        s1.post("query", {"Name": name, "Service": service})
+    rules = 'query_prefix "" { policy = "read" } service "open" { policy = "read" }'
+    s1.put("acl/policy", {"Name": "narrow", "Rules": rules})
+    s1.token = s1.put("acl/token", {"Policies": [{"Name": "narrow"}]})["SecretID"]
+    assert s1.get("agent/overview")["QueriesFailingOver"] == ["open"]
