@@ -276,6 +276,16 @@ def test_rebooted_node_is_shown_as_failed_until_its_new_records_arrive(carrier):
     assert agent.shown.alive["a"]
 
 
+@pytest.mark.parametrize("is_peer", [True, False])
+def test_first_sync_waits_for_a_failed_member_only_if_it_replicates_the_catalog(is_peer):
+    agent = Agent("a", is_synced=False)
+    agent.join("b", is_peer=is_peer)
+    agent.call("member_failed", "b")
+    agent.replies["a"] = Same(SyncPhase.STARTING)
+    agent.run(SOON_S)
+    assert agent.replica.sync is (Sync.PARTIAL if is_peer else Sync.COMPLETE)
+
+
 def test_records_are_replicated_from_a_members_join_until_it_leaves():
     agent = Agent()
     empty = agent.replica.fingerprint

@@ -478,3 +478,21 @@ def test_overdue_sync_postpones_its_timer_while_a_member_list_is_being_merged():
     due_at = agent.deadline_at
     agent.handle_timer(now=due_at)
     assert agent.deadline_at > due_at
+
+
+@pytest.mark.parametrize("stage", SYNCING_STAGES)
+@pytest.mark.parametrize("was_compared", [False, True])
+def test_failed_peer_is_awaited_only_if_the_first_sync_lacks_its_records(stage, was_compared):
+    agent = agent_in(stage).agree("a" if was_compared else "")
+    agent.note_failed("a")
+    agent.alive.remove("a")
+    agent.agree("bc")
+    is_awaited = stage.lacks_records and not was_compared
+    assert agent.stage is (Stage.PARTIAL if is_awaited else Stage.COMPLETE)
+
+
+def test_partial_agent_does_not_wait_for_a_peer_that_fails_later():
+    agent = partial_awaiting("a")
+    agent.note_failed("c")
+    agent.forget("a")
+    assert agent.stage is Stage.COMPLETE
