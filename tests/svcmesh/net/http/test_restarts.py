@@ -42,6 +42,8 @@ async def begin_to_drain(peer: Peer) -> "asyncio.Task[None]":
             return probe.connect_ex(peer.writer.get_extra_info("peername")) != 0
 
     await until(is_refused)
+    # The listener closes a few iterations of the event loop before the connections are told.
+    await until(lambda: peer.server._shared.is_draining)
     return draining
 
 
