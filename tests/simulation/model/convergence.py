@@ -158,6 +158,12 @@ class Inspection:
             for peer in self._peers(node)
             if network.flows is not None and (node.rule_name, peer.rule_name) in network.firewall
         )
+        # Two failures and two returns make a node flap for ten minutes: docs/operate/monitoring.md
+        true_reports += tuple(
+            f"{peer.node_name}: is flapping"
+            for peer, count in self._state.disappearances.items()
+            if count > 1
+        )
         problems = [one for one in node.doctor(services=False) if not one.startswith(true_reports)]
         expect("doctor-is-quiet", f"doctor on {node}", problems, [])
         if node is self._nodes[0]:
