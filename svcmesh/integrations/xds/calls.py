@@ -18,7 +18,7 @@ import h2.settings
 
 from dnsserver.addresses import client_host
 from svcmesh.lib.golang.protobuf import MessageError
-from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
+from svcmesh.lib.loop.transports import break_transport_cycle, close_once, socket_transport
 from svcmesh.lib.system import enable_keepalive
 from svcmesh.net.http.limits import ConnectionLimiter
 from svcmesh.net.http2 import Http2State
@@ -314,7 +314,7 @@ class Connection(asyncio.Protocol):
         except h2.exceptions.ProtocolError:
             # `h2` has queued a GOAWAY frame with the reason.
             self._write()
-            self._transport.close()
+            close_once(self._transport)
             return
         for event in events:
             # The same data may have both opened and closed a call.
@@ -334,7 +334,7 @@ class Connection(asyncio.Protocol):
 
     def close(self) -> None:
         """Close the connection. The client is expected to reconnect."""
-        self._transport.close()
+        close_once(self._transport)
 
     def send(self, stream: int, data: bytes) -> None:
         """Send or buffer data for a call, unless the call is closed."""
@@ -410,7 +410,7 @@ class Connection(asyncio.Protocol):
             case h2.events.StreamReset(stream_id=int(stream)):
                 self._forget(stream)
             case h2.events.ConnectionTerminated():
-                self._transport.close()
+                close_once(self._transport)
             case _:
                 return
 

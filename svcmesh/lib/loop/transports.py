@@ -1,10 +1,15 @@
-"""Breaks a reference cycle that asyncio leaves in closed transports.
-
-Connections are long-lived, so their objects may be frozen, and a frozen cycle is never collected
-(see `gc_tuning.py`).
-"""
+"""Workarounds for the way that asyncio closes its transports."""
 
 import asyncio
+
+
+def close_once(transport: asyncio.BaseTransport) -> None:
+    """Close `transport`, unless either side has already begun to close it.
+
+    After a second `close`, most methods of a TLS transport raise `AttributeError`.
+    """
+    if not transport.is_closing():
+        transport.close()
 
 
 def socket_transport(transport: asyncio.Transport) -> asyncio.Transport:
@@ -18,5 +23,9 @@ def socket_transport(transport: asyncio.Transport) -> asyncio.Transport:
 
 
 def break_transport_cycle(transport: asyncio.Transport) -> None:
-    """Break the reference cycle that Python 3.11 leaves in a closed socket transport."""
+    """Break the reference cycle that Python 3.11 leaves in a closed socket transport.
+
+    Connections are long-lived, so their objects may be frozen, and a frozen cycle is never
+    collected (see `gc_tuning.py`).
+    """
     transport._read_ready_cb = None  # type: ignore[attr-defined]  # private to asyncio

@@ -16,7 +16,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
+from svcmesh.lib.loop.transports import break_transport_cycle, close_once, socket_transport
 from svcmesh.net.http.encoding import TEXT_HEADERS
 from svcmesh.net.http.guard import LOOPBACK
 from svcmesh.net.http.limits import (
@@ -186,7 +186,7 @@ class Connection(asyncio.Protocol):
                 self.close_after_response()
         else:
             self._reject(HTTPStatus.TOO_MANY_REQUESTS, "Too many connections\n")
-            transport.close()
+            close_once(transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Cancel the response in progress and release the connection's resources."""
@@ -240,7 +240,7 @@ class Connection(asyncio.Protocol):
         if read.has_endless_response or without_waiting(read.target) != read.target:
             return False
         self.close_after_response()
-        self._loop.call_later(LINGER_S, self._transport.close)
+        self._loop.call_later(LINGER_S, close_once, self._transport)
         return True
 
     def pause_writing(self) -> None:
@@ -264,7 +264,7 @@ class Connection(asyncio.Protocol):
         current = self._current
         is_idle = current is None and not self._reader.has_undispatched_request
         if is_idle or (current is not None and current.has_endless_response):
-            self._transport.close()
+            close_once(self._transport)
 
     def may_send_request(self, now: float) -> bool:
         """Return whether the connection is idle, but was opened or used recently."""
@@ -586,9 +586,9 @@ class Connection(asyncio.Protocol):
             # TLS transports cannot half-close. Their clients rely on `Connection: close`.
             if self._transport.can_write_eof():
                 self._transport.write_eof()
-            self._loop.call_later(LINGER_S, self._transport.close)
+            self._loop.call_later(LINGER_S, close_once, self._transport)
         else:
-            self._transport.close()
+            close_once(self._transport)
 
 
 def _can_drain_body(request: Request) -> bool:

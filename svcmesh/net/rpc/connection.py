@@ -31,7 +31,7 @@ from msgspec import Struct
 from svcmesh.lib.loop.callbacks import Done, resolve_future
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.lib.loop.time_slicing import run_sliced
-from svcmesh.lib.loop.transports import break_transport_cycle, socket_transport
+from svcmesh.lib.loop.transports import break_transport_cycle, close_once, socket_transport
 from svcmesh.lib.phrases import replace_unprintable, shorten
 from svcmesh.net.rpc.errors import ErrorCode, RpcError, RpcRefusedError, RpcTimeoutError
 from svcmesh.net.rpc.frames import (
@@ -440,7 +440,7 @@ class Connection(asyncio.Protocol):
         """Flush buffered frames and close the connection. Pending calls fail."""
         if self._transport is not None:
             self._flush()
-            self._transport.close()
+            close_once(self._transport)
 
     def abort(self) -> None:
         """Close the connection immediately, discarding unsent data."""
