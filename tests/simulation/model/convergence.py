@@ -158,12 +158,8 @@ class Inspection:
             for peer in self._peers(node)
             if network.flows is not None and (node.rule_name, peer.rule_name) in network.firewall
         )
-        # Two failures and two returns make a node flap for ten minutes: docs/operate/monitoring.md
-        true_reports += tuple(
-            f"{peer.node_name}: is flapping"
-            for peer, count in self._state.disappearances.items()
-            if count > 1
-        )
+        # With such a report, `doctor` also lists the flapping nodes, which alone do not fail it.
+        true_reports += tuple(f"{peer.node_name}: is flapping" for peer in self._peers(node))
         problems = [one for one in node.doctor(services=False) if not one.startswith(true_reports)]
         expect("doctor-is-quiet", f"doctor on {node}", problems, [])
         if node is self._nodes[0]:

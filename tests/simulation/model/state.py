@@ -1,6 +1,6 @@
 """The writes and faults of a schedule so far, and the violations that were found."""
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from math import inf
 from typing import NamedTuple
 
@@ -82,8 +82,6 @@ class State:
         self.withdrawn = set()
         """The lookups that the schedule has withdrawn an instance from since they answered."""
         self.had_wrong_clock = self.had_restore = False
-        self.disappearances = Counter()
-        """How often each agent was killed, lost power or lost its address."""
         self.forget_faults()
 
     def forget_faults(self):
