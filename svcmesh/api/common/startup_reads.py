@@ -106,7 +106,9 @@ class StartupReads:
             if key in self._in_flight or len(self._in_flight) < IN_FLIGHT_MAX:
                 with suppress(SvcmeshError):
                     shared = self._in_flight.get_or_start(key, partial(_ask_servers, call))
-                    return await asyncio.shield(shared)
+                    # With `shield`, Python 3.14 would log the error if this request is canceled.
+                    await asyncio.wait([shared])
+                    return shared.result()
             await asyncio.sleep(pause_s)
             pause_s = min(1.5 * pause_s, RETRY_S_MAX)
 
