@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[2]
 RELEASE_1_0_0 = "4f6073a2"
 """A release that is too old for a mixed cluster. Tests check that its agents are reported."""
 RELEASE_1_1_0 = "5882dba9"
-PREVIOUS_RELEASE = "e7f207e3"
+PREVIOUS_RELEASE = "e19e78f9"
 """The commit of the latest release, which the mixed-version and upgrade tests run."""
 
 
