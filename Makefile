@@ -1,7 +1,7 @@
 # Setup, demo clusters and checks. `make cluster`, `make datacenters`, `make partition` and `make test` require only
 # Debian 12 or later; the first two also run on macOS. They install a system package only if Python, its venv module,
 # dig, ip or Git is missing, with sudo unless you are root. `make test-extended` installs many more; see
-# docs/internals/testing.md.
+# tests/README.md.
 
 # Prefer the system Python: its profile-guided build is about 10% faster than most other builds.
 PYTHON ?= $(firstword $(wildcard /usr/bin/python3.11) python3)

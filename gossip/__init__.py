@@ -6,7 +6,7 @@ runs on any event loop that has `add_reader`. On a `WatchedEventLoop` it measure
 process exactly, without polling. docs/integrate/libraries.md has an example.
 
 Numbers in parentheses in this package's comments, such as (8.4), are sections of
-docs/internals/gossip-protocol.md.
+gossip/PROTOCOL.md.
 """
 
 from contextlib import suppress

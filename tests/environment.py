@@ -18,7 +18,7 @@ KEPT = (
     # These control the test tools.
     *("CI", "COVERAGE_*", "HYPOTHESIS_*", "PYTEST_*", "PYTHONBREAKPOINT", "PYTHONHASHSEED"),
     *("PYTHONDONTWRITEBYTECODE", "PYTHONPYCACHEPREFIX"),
-    # docs/internals/testing.md explains these.
+    # tests/README.md explains these.
     *("CONSUL_BINARY", "SVCMESH_FAULTS", "SVCMESH_LOG", "SVCMESH_REQUIRE_PROGRAMS", "SVCMESH_SEED"),
     # The Makefile and the tests pass these to the pytest processes that they start.
     *("INTEROP_SANDBOX", "MUTATION_*", "PLATFORM_TOOLS", "SANDBOX_*", f"{SAVED_PREFIX}*"),

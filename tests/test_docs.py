@@ -9,7 +9,10 @@ import pytest
 from svcmesh import __version__
 
 ROOT = Path(__file__).parents[1]
-DIRECTORIES = (".", "bench", "dnsserver", "docs", "docs/*", "examples", "gossip")
+DIRECTORIES = (
+    *(".", "docs", "docs/*"),
+    *("bench", "dnsserver", "examples", "gossip", "packaging", "svcmesh/catalog", "tests"),
+)
 PAGES = [page for name in DIRECTORIES for page in sorted(ROOT.glob(f"{name}/*.md"))]
 
 
@@ -47,7 +50,7 @@ def test_link_targets_are_installed_with_the_manual() -> None:
 
 
 def test_protocol_sections_cited_in_comments_exist() -> None:
-    protocol = (ROOT / "docs/internals/gossip-protocol.md").read_text()
+    protocol = (ROOT / "gossip/PROTOCOL.md").read_text()
     sections = set(re.findall(r"^##+ ([\d.]*\d)", protocol, re.MULTILINE))
     for module in ROOT.glob("gossip/**/*.py"):
         for cited in re.findall(r"\((?:gossip protocol, )?([\d., to-]+)\)[.:]", module.read_text()):

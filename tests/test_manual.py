@@ -21,6 +21,9 @@ ROOT = Path(__file__).parents[1]
 # cli.md is generated from the commands, and its usage lines contain placeholders.
 PAGES = [
     ROOT / "README.md",
+    ROOT / "CONTRIBUTING.md",
+    ROOT / "gossip/PROTOCOL.md",
+    *(ROOT / name / "README.md" for name in ("packaging", "svcmesh/catalog", "tests")),
     *sorted(set(ROOT.glob("docs/**/*.md")) - {ROOT / "docs/reference/cli.md"}),
 ]
 ENDPOINTS = [path for _, path in all_endpoints()]

@@ -1,1 +1,1 @@
-"""Runs whole, unmodified agents on a simulated clock and network. See docs/internals/testing.md."""
+"""Runs whole, unmodified agents on a simulated clock and network. See tests/README.md."""

@@ -1,6 +1,6 @@
 """The stages through which the local catalog passes while it syncs, and their transitions.
 
-`syncing.py` decides when a transition happens. docs/internals/catalog-replication.md lists the same
+`syncing.py` decides when a transition happens. svcmesh/catalog/README.md lists the same
 table.
 """
 

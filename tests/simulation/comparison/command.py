@@ -11,7 +11,7 @@ from tests.simulation.comparison.totals import total_of
 from tests.simulation.comparison.versions import IncompleteRunError, open_version
 
 MARGIN_S, MARGIN_SHARE = 10, 0.2
-"""The increase that timing alone explains: docs/internals/testing.md#compare-two-versions"""
+"""The increase that timing alone explains: tests/README.md#compare-two-versions"""
 TIMINGS = 3
 """A schedule is listed if it is worse with each of this many timings."""
 SEEDS_PER_TIMING = 1_000_000

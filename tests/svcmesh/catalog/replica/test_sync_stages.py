@@ -7,7 +7,7 @@ import pytest
 
 from svcmesh.catalog.replica.sync_stages import TRANSITIONS, Stage, Sync, Transition
 
-SPECIFICATION = (Path(__file__).parents[4] / "docs/internals/catalog-replication.md").read_text()
+SPECIFICATION = (Path(__file__).parents[4] / "svcmesh/catalog/README.md").read_text()
 
 
 def last_column(name):
