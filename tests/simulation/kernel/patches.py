@@ -225,6 +225,8 @@ def _patch_agent(modules):
         "AsyncLogSink": _Inert,
         "StandardOutput": _Inert,
         "set_up_logging": _Inert,
+        "raise_descriptor_limit": _Inert,
+        "descriptor_limit": lambda: 524_288,  # systemd's default hard limit
         # These read /proc or the Git repository.
         "revision": lambda: "simulated",
         "_default_interfaces": lambda: list(_interfaces())[:1],
