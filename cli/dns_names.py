@@ -17,8 +17,9 @@ from svcmesh.lib.golang.urls import path_segment
 
 from .client import Client, HttpStatusError, Json
 from .errors import ApiError, CommandError
-from .other_datacenters import TIMEOUT_S
 
+TIMEOUT_S: Final = 2.0
+"""For requests that only add a hint, which must not delay a diagnosis while servers are down."""
 _DEFAULT_DOMAINS: Final = {"DNSDomain": DEFAULT_DOMAIN, "DNSAltDomain": CONSUL_DOMAIN}
 
 

@@ -26,13 +26,15 @@ COMMANDS: Final = {
         "services": Lazy(".services", "services", "Register and deregister services"),
         "doctor": Lazy(".doctor", "doctor", "Diagnose problems in the cluster"),
         "catalog": Lazy(".catalog", "catalog", "List nodes, services and datacenters"),
-        "why": Lazy(".why", "why", "Explain why a service or node is up or down"),
+        "why": Lazy(".explain.why", "why", "Explain why a service or node is up or down"),
         "maint": Lazy(".maint", "maint", "Take a service or node out of DNS for maintenance"),
         "kv": Lazy(".kv", "kv", "Read and write the KV store"),
     },
     "Troubleshooting": {
         "changes": Lazy(".changes", "changes", "Show recent changes in the cluster"),
-        "resolve": Lazy(".resolve", "resolve", "Query the agent's DNS and explain the answer"),
+        "resolve": Lazy(
+            ".explain.resolve", "resolve", "Query the agent's DNS and explain the answer"
+        ),
         "lookups": Lazy(".lookups", "lookups", "Show which clients use a service"),
         "find": Lazy(".find", "find", "Search nodes, services and keys"),
         "monitor": Lazy(".monitor", "monitor", "Stream logs from a running agent"),

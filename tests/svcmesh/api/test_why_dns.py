@@ -2,7 +2,7 @@
 
 import pytest
 
-from cli.commands.why import service_report
+from cli.commands.explain.why import service_report
 from dnsserver import NodeAnswer, ServiceAnswer
 from dnsserver.pool import ServicePool
 from svcmesh.acl.authorizer import EVERYTHING

@@ -9,8 +9,8 @@ from typing import Final
 from dnsserver.names import CONNECT, QueryName, ServiceName
 from svcmesh.lib.golang.urls import path_segment
 
-from .client import Client, Json, NotFoundError
-from .dns_names import is_remote
+from ...client import Client, Json, NotFoundError
+from ...dns_names import is_remote
 
 FILTERED_HEADER: Final = "X-Consul-Results-Filtered-By-ACLs"
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dnsserver.names import QueryName
 from svcmesh.lib.phrases import format_span
 
-from .client import Json
+from ...client import Json
 from .verdicts import Verdicts
 
 

@@ -18,7 +18,7 @@ from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.routing.reasons import DNS_CREDENTIAL, address_reason, check_reason, has_ip_address
 
-from ..client import (
+from ...client import (
     CLIENT,
     Client,
     ForbiddenError,
@@ -28,16 +28,16 @@ from ..client import (
     failing,
     get_agent_self,
 )
-from ..dns_names import full_name, is_remote, parse_dns_name
-from ..errors import ApiError, CommandError
-from ..flags import command
-from ..other_datacenters import remote_instance_notes
-from ..output import echo_lines
-from ..query_notes import query_notes
-from ..tables import FORMAT, show, table
-from ..unknown_names import describe_unexplained_query, refusal, reject_datacenter_flag
-from ..verdicts import Verdicts, fetch_verdicts
-from .routing import describe_policy
+from ...dns_names import full_name, is_remote, parse_dns_name
+from ...errors import ApiError, CommandError
+from ...flags import command
+from ...output import echo_lines
+from ...tables import FORMAT, show, table
+from ..routing import describe_policy
+from .other_datacenters import remote_instance_notes
+from .query_notes import query_notes
+from .unknown_names import describe_unexplained_query, refusal, reject_datacenter_flag
+from .verdicts import Verdicts, fetch_verdicts
 
 if TYPE_CHECKING:
     from dnslib import DNSRecord

@@ -13,9 +13,9 @@ from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.phrases import format_count, join_truncated
 from svcmesh.routing.reasons import check_reason
 
-from ..client import Client, ForbiddenError, Json, NotFoundError
-from ..query_notes import query_notes
-from ..verdicts import Verdicts
+from ...client import Client, ForbiddenError, Json, NotFoundError
+from .query_notes import query_notes
+from .verdicts import Verdicts
 
 TAGS_SHOWN: Final = 10
 

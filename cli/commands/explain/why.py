@@ -13,8 +13,8 @@ from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.phrases import join_truncated
 
-from ..client import CLIENT, Client, ForbiddenError, HttpStatusError, Json, NotFoundError, failing
-from ..dns_names import (
+from ...client import CLIENT, Client, ForbiddenError, HttpStatusError, Json, NotFoundError, failing
+from ...dns_names import (
     domain_settings,
     full_name,
     has_policy,
@@ -23,18 +23,18 @@ from ..dns_names import (
     parse_short_name,
     require_local,
 )
-from ..errors import CommandError
-from ..flags import command, flag, reject_empty
-from ..other_datacenters import remote_instance_notes
-from ..output import echo, echo_lines
-from ..tables import FORMAT, print_json, show
-from ..terminal import Line, print_lines
-from ..times import age, age_s, parse_timestamp, since
-from ..unknown_names import refusal, reject_datacenter_flag, unknown_service_notes
-from ..verdicts import fetch_verdicts
-from .preceding import authors_of, last_intention_change
-from .problems import problem_lines
+from ...errors import CommandError
+from ...flags import command, flag, reject_empty
+from ...output import echo, echo_lines
+from ...tables import FORMAT, print_json, show
+from ...terminal import Line, print_lines
+from ...times import age, age_s, parse_timestamp, since
+from ..preceding import authors_of, last_intention_change
+from ..problems import problem_lines
+from .other_datacenters import remote_instance_notes
 from .resolve import print_resolution
+from .unknown_names import refusal, reject_datacenter_flag, unknown_service_notes
+from .verdicts import fetch_verdicts
 from .why_names import explain_name
 
 OUTPUT_LINES_MAX: Final = 4
@@ -113,7 +113,7 @@ def why(
 
 def _explain_connection(client: Client, source: str, destination: str, *, as_json: bool) -> int:
     """Print whether `source` may connect to `destination` and why. Return the exit code."""
-    from .intention import PATH, describe_denial
+    from ..intention import PATH, describe_denial
 
     with failing("Error retrieving the explanation"):
         query = [("source", source), ("destination", destination)]

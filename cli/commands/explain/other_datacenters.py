@@ -4,12 +4,11 @@ from typing import Final
 
 from svcmesh.lib.phrases import join_truncated, replace_unprintable
 
-from .client import Client
-from .errors import ApiError
+from ...client import Client
+from ...dns_names import TIMEOUT_S
+from ...errors import ApiError
 
 DATACENTERS_SHOWN: Final = 5
-TIMEOUT_S: Final = 2.0
-"""Short, because the note must not delay a diagnosis while the servers are down."""
 
 
 def remote_instance_notes(client: Client, service: str) -> list[str]:

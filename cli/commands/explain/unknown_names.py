@@ -7,10 +7,10 @@ from contextlib import suppress
 from dnsserver.names import NodeName, QueryName, ServiceName
 from svcmesh.lib.golang.urls import path_segment
 
-from .client import Client, ForbiddenError, HttpStatusError, NotFoundError
-from .dns_names import known_datacenters, parse_short_name
-from .errors import ApiError, CommandError
-from .other_datacenters import TIMEOUT_S, remote_instance_notes
+from ...client import Client, ForbiddenError, HttpStatusError, NotFoundError
+from ...dns_names import TIMEOUT_S, known_datacenters, parse_short_name
+from ...errors import ApiError, CommandError
+from .other_datacenters import remote_instance_notes
 
 
 def reject_datacenter_flag(args: Sequence[str]) -> None:

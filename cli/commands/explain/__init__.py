@@ -1,0 +1,1 @@
+"""`svcmesh why` and `svcmesh resolve`, which explain health and DNS answers."""
