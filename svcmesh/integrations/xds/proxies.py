@@ -125,6 +125,7 @@ class Proxies:
                     await changed.wait()
                 finally:
                     self._view.cancel_watch(watch)
+                await asyncio.sleep(BURST_S)
             then()
 
         return self._tasks.spawn(wait())
@@ -232,15 +233,21 @@ class Proxies:
         return sidecar, self._callers(table, record.stands_for)
 
     @contextmanager
-    def watching(self, node: str, on_change: Callable[[], None]) -> Iterator[None]:
-        """Call `on_change` if the client's configuration may change while the context is open."""
+    def watching(
+        self, node: str, on_change: Callable[[], None], on_catalog_change: Callable[[], None]
+    ) -> Iterator[None]:
+        """Call back if the client's configuration may change while the context is open.
+
+        `on_catalog_change` is called for this host's services and for prepared queries, and
+        `on_change` for everything else, such as intentions and certificates.
+        """
         record = self.find(node)
         service = node if record is None else record.stands_for
         watches = (
             self._affected.watch(service, on_change),
             self.mesh.leaves.watch(service, on_change),
             self.mesh.drains.watch(node, on_change),
-            partial(self._view.cancel_watch, self._view.watch(self._topics, on_change)),
+            partial(self._view.cancel_watch, self._view.watch(self._topics, on_catalog_change)),
         )
         try:
             yield
@@ -407,6 +414,8 @@ class MeshStream:
         self._proxies, self._call, self._node, self._make = proxies, call, node, make
         self._on_clusters = on_clusters
         self._changed = asyncio.Event()
+        self._settled_at = 0.0
+        """When the rest of the latest change in the catalog is expected to have arrived."""
         self._subscribed: dict[str, frozenset[str]] = {}
         """Subscribed names by resource type. An empty set means all."""
         self._sent: dict[str, Mapping[str, bytes]] = {}
@@ -448,7 +457,7 @@ class MeshStream:
         while self._is_open:
             self._changed.clear()
             # Start watching before the build, which may miss concurrent changes.
-            with self._proxies.watching(self._node, self._changed.set):
+            with self._proxies.watching(self._node, self._changed.set, self._note_catalog_change):
                 wait_s = self._proxies.poll_interval_s
                 try:
                     self._send_changed(await self._make(self._call.token, self._subscribed))
@@ -465,7 +474,12 @@ class MeshStream:
                         )
                 rested_at = clock() + BURST_S
                 await is_set_within(self._changed, wait_s)
-            await asyncio.sleep(rested_at - clock())
+                await asyncio.sleep(rested_at - clock())
+            await asyncio.sleep(self._settled_at - clock())
+
+    def _note_catalog_change(self) -> None:
+        self._settled_at = asyncio.get_running_loop().time() + BURST_S
+        self._changed.set()
 
     def _send_changed(self, resources: Resources) -> None:
         for type_url in TYPES:

@@ -233,31 +233,37 @@ def test_change_after_an_idle_period_is_published_without_a_pause(
     assert asyncio.run(scene()) < PAUSE_SHARE * publishing_s
 
 
-def test_whole_registration_is_published_at_once_and_later_ones_together(monkeypatch) -> None:
+def test_change_that_arrives_in_parts_is_published_whole(monkeypatch) -> None:
     monkeypatch.setattr("svcmesh.integrations.xds.endpoints.thread_time", lambda: 0.0)
 
     async def scene() -> None:
         agent, updates = FakeAgent(), list[bytes]()
 
-        async def register(port: int, status: str) -> None:
-            check = {"TTL": "1h", "Status": status}
-            body = {"Name": "db", "ID": f"db{port}", "Port": port, "Check": check}
+        async def register(port: int) -> None:
+            body = {"Name": "db", "ID": f"db{port}", "Port": port}
             await agent.local.register_service(
                 parse_service_definition(body, where="", strict=True)
             )
-            await asyncio.sleep(0.001)
+            await asyncio.sleep(0.005)
 
+        await register(1)
         subject = following(agent.view)
         subject.follow("db", lambda followed: updates.append(followed.packed))
+        await asyncio.sleep(0.001)
+        assert len(updates) == 1, "the first response does not wait"
         await asyncio.sleep(1)
-        await register(9, "critical")
+        await agent.local.deregister_service("db1")
+        await asyncio.sleep(0.005)
+        await register(2)
+        await register(3)
         await asyncio.sleep(1)
-        for port in (1, 2, 3):
-            await register(port, "passing")
-            assert len(updates) == 2
-        await asyncio.sleep(0.02)
-        found = [endpoint("127.0.0.9", port, 1) for port in (1, 2, 3)]
-        assert updates == [assignment("db", locality("dc1"), found[:n]) for n in (0, 1, 3)]
+        for service_id in ("db2", "db3"):
+            await agent.local.deregister_service(service_id)
+        await asyncio.sleep(0.021)
+        assert updates == [
+            assignment("db", locality("dc1"), [endpoint("127.0.0.9", port, 1) for port in ports])
+            for ports in ([1], [2, 3], [])
+        ]
         await subject.close()
 
     run(scene())

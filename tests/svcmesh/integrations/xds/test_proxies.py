@@ -119,8 +119,29 @@ def test_change_is_pushed_to_the_sidecar(change: Change, type_url: str, name: st
             await asyncio.sleep(1)
             before = envoy.has[type_url].get(name)
             await change(agent)
-            await asyncio.sleep(0.001)
+            await asyncio.sleep(0.021)
             assert envoy.has[type_url][name] != before
+
+    run(scene())
+
+
+def test_sidecar_gets_an_intention_at_once_and_a_change_of_the_catalog_whole() -> None:
+    async def scene() -> None:
+        agent = FakeAgent()
+        await register(agent, UPSTREAM)
+        with connected(agent) as envoy:
+            await asyncio.sleep(1)
+            callers, listeners = envoy.has[SECRET]["callers"], envoy.has[LISTENER]
+            await write(Intention("i", "api", "web", "deny"))(agent)
+            await asyncio.sleep(0.001)
+            assert envoy.has[SECRET]["callers"] != callers
+            await asyncio.sleep(1)
+            await register(agent)
+            await asyncio.sleep(0.01)
+            assert envoy.has[LISTENER].keys() == listeners.keys()
+            await register(agent, {**UPSTREAM, "LocalBindPort": 9002})
+            await asyncio.sleep(0.011)
+            assert "out-127.0.0.1:9002" in envoy.has[LISTENER]
 
     run(scene())
 
