@@ -269,7 +269,8 @@ class Lock:
         self._session = self._lost_reason = ""
         sent_at = self._clock()
         self._creating = self._start(self._create_session(), "create")
-        self._session = await asyncio.shield(self._creating)
+        await asyncio.wait([self._creating])
+        self._session = self._creating.result()
         self._state = LeaseState(self._config.ttl_s, sent_at=sent_at, rng=self._rng)
         self._tasks.append(self._start(self._renew(self._state), "renew"))
 

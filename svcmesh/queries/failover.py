@@ -21,7 +21,7 @@ from svcmesh.cluster.wan.errors import NoPathError
 from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.errors import SvcmeshError
-from svcmesh.lib.loop.callbacks import retrieve_exception
+from svcmesh.lib.loop.tasks import detach
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.net.rpc.token_context import TOKEN
@@ -217,7 +217,7 @@ class QueryFailover:
                     self._cache.discard_from(datacenter, key)
         finally:
             for task in in_flight:
-                task.add_done_callback(retrieve_exception)
+                detach(task)
                 task.cancel()
         if problem:
             raise QueryUnavailableError(f"prepared query failover failed: {problem}")

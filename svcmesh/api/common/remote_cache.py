@@ -22,7 +22,7 @@ from svcmesh.api.common.parameters import cache_control, wait_options
 from svcmesh.api.components import Call
 from svcmesh.cluster.wan.errors import NoPathError
 from svcmesh.cluster.wan.stale_results import stale_after_s
-from svcmesh.lib.loop.callbacks import retrieve_exception
+from svcmesh.lib.loop.tasks import detach
 from svcmesh.net.http.cache import query_key_of
 from svcmesh.net.http.messages import ApiError, Response, without_token
 
@@ -149,7 +149,7 @@ class RemoteResponseCache:
         if key in self._overdue and (stale := self._stale(key, policy)) is not None:
             return stale
         task = asyncio.create_task(self._refresh(key, policy, fetch))
-        task.add_done_callback(retrieve_exception)
+        detach(task)
         try:
             await asyncio.wait([task], timeout=timeout_s)
             if task.done() or (stale := self._stale(key, policy)) is None:

@@ -1,5 +1,7 @@
 """The error that probes and their connections raise."""
 
+from svcmesh.errors import SvcmeshError
 
-class ProbeError(Exception):
+
+class ProbeError(SvcmeshError):
     """A probe failed. The message becomes the check's output."""

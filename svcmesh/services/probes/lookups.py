@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final, Generic, TypeVar
 
 from svcmesh.lib.files import SYSTEM_FILE, read_limited
-from svcmesh.lib.loop.callbacks import retrieve_exception
+from svcmesh.lib.loop.tasks import detach
 from svcmesh.lib.loop.threads import in_thread
 
 FRESH_S: Final = 5.0
@@ -100,7 +100,7 @@ class _CachedLookup(Generic[T]):
         if self._task is None or (self._task.done() and now >= self._started_at + FRESH_S):
             self._started_at = now
             self._task = asyncio.create_task(self._refresh())
-            self._task.add_done_callback(retrieve_exception)
+            detach(self._task)
         last = self._last if now < self._succeeded_at + STALE_S_MAX else None
         await asyncio.wait((self._task,), timeout=None if last is None else REFRESH_WAIT_S)
         if last is not None and (

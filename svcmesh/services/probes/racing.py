@@ -10,7 +10,7 @@ from itertools import chain, zip_longest
 from typing import Final
 
 from svcmesh.lib.golang.formats import join_host_port, os_reason
-from svcmesh.lib.loop.callbacks import retrieve_exception
+from svcmesh.lib.loop.tasks import detach
 from svcmesh.services.probes.errors import ProbeError
 
 ATTEMPT_DELAY_S: Final = 0.3
@@ -35,7 +35,7 @@ async def connect_first(ips: Sequence[str], port: int) -> tuple[str, socket.sock
         while winner is None:
             if untried:
                 attempts.append(asyncio.create_task(_connect(untried.pop(0), port)))
-                attempts[-1].add_done_callback(retrieve_exception)
+                detach(attempts[-1])
             running = [attempt for attempt in attempts if not attempt.done()]
             if not running:
                 raise next(_error(attempt) for attempt in attempts if not attempt.cancelled())

@@ -1,8 +1,12 @@
 import asyncio
+import gc
+import weakref
 
 import pytest
 
-from svcmesh.lib.loop.tasks import SharedTasks
+from svcmesh.errors import StorageError
+from svcmesh.lib.loop.tasks import SharedTasks, uninterrupted
+from svcmesh.services.probes.errors import ProbeError
 
 
 async def test_shared_task_survives_cancellation_of_its_first_caller() -> None:
@@ -14,7 +18,7 @@ async def test_shared_task_survives_cancellation_of_its_first_caller() -> None:
         return len(begun)
 
     async def want() -> int:
-        return await asyncio.shield(shared.get_or_start("a", work))
+        return await shared.run("a", work)
 
     first, second = asyncio.create_task(want()), asyncio.create_task(want())
     await asyncio.sleep(0)
@@ -25,3 +29,69 @@ async def test_shared_task_survives_cancellation_of_its_first_caller() -> None:
     assert await second == 1
     # A finished task is not reused.
     assert await want() == 2
+
+
+async def test_task_whose_key_was_removed_does_not_remove_its_successor():
+    shared, first_may_end, second_may_end = SharedTasks(), asyncio.Event(), asyncio.Event()
+    first = shared.get_or_start("a", first_may_end.wait)
+    shared.clear()
+    second = shared.get_or_start("a", second_may_end.wait)
+    first_may_end.set()
+    await first
+    assert shared == {"a": second}
+    second_may_end.set()
+    await second
+    assert not shared
+
+
+@pytest.mark.parametrize(
+    "wait", [lambda work: uninterrupted(work()), lambda work: SharedTasks().run("a", work)]
+)
+@pytest.mark.parametrize("turns_before_cancel", [None, 0, 1, 2])
+@pytest.mark.parametrize(
+    ("error", "is_logged"),
+    [(StorageError, False), (TimeoutError, False), (ProbeError, False), (KeyError, True)],
+)
+async def test_error_without_a_waiter_is_logged_only_if_it_shows_a_bug(
+    wait, turns_before_cancel, error, is_logged, caplog
+):
+    may_fail = asyncio.Event()
+
+    async def work():
+        await may_fail.wait()
+        raise error
+
+    caller = asyncio.create_task(wait(work))
+    await pass_turns(2)
+    if turns_before_cancel is not None:
+        # The caller is canceled while the error is on its way.
+        may_fail.set()
+        await pass_turns(turns_before_cancel)
+    assert caller.cancel()
+    await pass_turns(5)
+    may_fail.set()
+    await pass_turns(5)
+    del caller
+    gc.collect(1)
+    assert [record.exc_info[0] for record in caplog.records] == [error] * is_logged
+
+
+async def test_error_that_reaches_the_waiter_is_freed_without_the_garbage_collector():
+    async def work():
+        raise StorageError
+
+    gc.disable()
+    try:
+        try:
+            await uninterrupted(work())
+        except StorageError as error:
+            reference = weakref.ref(error)
+        await pass_turns(1)
+        assert reference() is None
+    finally:
+        gc.enable()
+
+
+async def pass_turns(count):
+    for _ in range(count):
+        await asyncio.sleep(0)
