@@ -2,7 +2,7 @@
 
 import ipaddress
 import re
-from socket import AF_INET, AF_INET6, inet_pton  # noqa: TID251  # no I/O
+from socket import AF_INET, AF_INET6, inet_pton
 
 from dnsserver.records import AAAA, A
 
