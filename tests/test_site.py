@@ -1,12 +1,14 @@
-"""The site's copy button gets the commands of a console block, without prompts and output."""
+"""The parts of the site that work without MkDocs: its copy button, and the scope of its search."""
 
+import re
 import runpy
 from pathlib import Path
 
 import pytest
 
-MODULE = Path(__file__).parents[1] / "packaging/site/console_blocks.py"
-commands = runpy.run_path(str(MODULE))["commands"]
+ROOT = Path(__file__).parents[1]
+commands = runpy.run_path(str(ROOT / "packaging/site/console_blocks.py"))["commands"]
+is_searched = runpy.run_path(str(ROOT / "packaging/site/searched_pages.py"))["is_searched"]
 
 
 @pytest.mark.parametrize(
@@ -26,3 +28,17 @@ def test_whole_commands_are_copied_without_their_output(command):
 
 def test_block_without_a_prompt_is_copied_whole():
     assert commands("only output\n") == "only output\n"
+
+
+def test_search_omits_the_pages_for_contributors_that_are_beside_the_code():
+    section = (ROOT / "docs/README.md").read_text().partition("\n## Contribute\n")[2]
+    pages = re.findall(r"\]\(\.\./(.+?)\)", section)
+    assert "gossip/PROTOCOL.md" in pages
+    assert list(filter(is_searched, [*pages, "dnsserver/README.md", "gossip/README.md"])) == []
+
+
+def test_search_omits_no_page_of_the_manual_except_upgrades_before_1_8():
+    pages = [page.relative_to(ROOT).as_posix() for page in ROOT.glob("docs/**/*.md")]
+    pages += ["README.md", "CHANGELOG.md", "bench/README.md", "docs/changelogs/1.10.md"]
+    omitted = sorted(page for page in pages if not is_searched(page))
+    assert omitted == [f"docs/changelogs/1.{minor}.md" for minor in range(8)]

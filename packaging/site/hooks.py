@@ -13,6 +13,7 @@ from console_blocks import commands
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files, InclusionLevel
 from mkdocs.structure.pages import Page
+from searched_pages import is_searched
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
@@ -58,10 +59,12 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
-    """Point a page's links at the site's layout, and adapt its lists."""
+    """Point a page's links at the site's layout, adapt its lists, and say if it is searched."""
     if page.file.abs_src_path is None:
         return markdown
-    directory = Path(page.file.abs_src_path).parent
+    source = Path(page.file.abs_src_path).resolve()
+    page.meta["search"] = {"exclude": not is_searched(source.relative_to(ROOT).as_posix())}
+    directory = source.parent
     if page.is_homepage:
         markdown, directory = home_page(), ROOT
         page.meta["hide"] = ["navigation", "toc"]
