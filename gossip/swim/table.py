@@ -275,7 +275,7 @@ class MemberTable:
         return nsmallest(count, filter(eligible, others), key=self._hash_order)
 
     def sample(self, count: int, eligible: Callable[[MemberEntry], bool]) -> list[MemberEntry]:
-        """Choose up to `count` different eligible members at random."""
+        """Choose `count` different eligible members at random, or all if there are fewer."""
         ring, rng = self._ring, self._rng
         if len(ring) <= 3 * count:
             shuffled = rng.sample(ring, len(ring))
@@ -284,11 +284,13 @@ class MemberTable:
         # Sampling is faster than filtering, as nearly all members of a healthy pool are eligible.
         for _ in range(3 * len(ring)):
             if len(chosen) >= count:
-                break
+                return chosen
             entry = ring[int(rng.random() * len(ring))]
             if eligible(entry) and entry not in chosen:
                 chosen.append(entry)
-        return chosen
+        # Few members are eligible, and the draws have missed each with a probability of 5%.
+        missed = [entry for entry in ring if eligible(entry) and entry not in chosen]
+        return chosen + rng.sample(missed, min(count - len(chosen), len(missed)))
 
     def _hash_order(self, entry: MemberEntry) -> tuple[bool, tuple[int, str]]:
         """Return a sort key for the hash ring that starts at the local member and wraps around."""

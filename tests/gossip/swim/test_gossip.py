@@ -107,9 +107,10 @@ def test_rumors_go_to_suspect_and_recently_dead_members_but_not_to_left_ones() -
     assert targets == {address(1), address(2)}
 
 
+@pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("accusation", [suspect, dead])
-def test_small_side_of_a_partition_gets_every_rumor_in_the_first_round(accusation):
-    bench = Bench(members=8, swim=NO_PROBES)
+def test_small_side_of_a_partition_gets_every_rumor_in_the_first_round(accusation, seed):
+    bench = Bench(members=8, swim=NO_PROBES, seed=seed)
     for number in range(3, 9):
         bench.receive(accusation(name(number), 1, "m1"))
     for incarnation in range(2, 12):
