@@ -5,6 +5,7 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from typing import Final
 
 from gossip.serf.events import Effect, Member, MemberStatus, PeerFound, PeerReplaced
 from gossip.serf.failed_peers import DIAL_PAUSE_S_MIN, SWEEP_AFTER_S, FailedPeer
@@ -17,6 +18,9 @@ from gossip.swim.hubs.topology import HUB_DIALS_PER_S
 from gossip.swim.push_pull import Expects
 from gossip.types import Address, MemberName, MemberState, Peer
 from gossip.wire.messages import PushPullNode
+
+REPLAN_DELAY_S: Final = 0.2
+"""How long failures are collected before the reconnect rate is computed again, which takes O(n)."""
 
 Dial = Callable[[Address, Expects, float], int | None]
 """Starts a push/pull with an address, given an `Expects` check and the current time.
@@ -34,7 +38,9 @@ class Reconnector:
         self._interval_s = context.config.serf.reconnect_interval_s
         self._rng, self._deadlines = context.rng, context.deadlines
         self._members, self._dial, self._emit = members, dial, emit
-        self._next = Deadline()
+        self._next, self._next_replan = Deadline(), Deadline()
+        self._planned_pause_s = self._interval_s
+        """The average pause between attempts that applied when `_next` was planned."""
         self._pending: dict[int, FailedPeer] = {}
         """The peer of each pending reconnect, by stream ID."""
         self._replacements: dict[MemberName, PeerReplaced] = {}
@@ -55,7 +61,9 @@ class Reconnector:
             self._deadlines.arm(self._next, at, self._dial_next)
 
     def handle_gone(self, node: PushPullNode, *, now: float) -> None:
-        """Remember a hub that has failed, in case a dependent loses all of them."""
+        """Apply the reconnect rate for a failed member, and redial a hub if it was the last."""
+        if not self._next_replan.is_armed:
+            self._deadlines.arm(self._next_replan, now + REPLAN_DELAY_S, self._replan)
         if self._topology.declares_hub(node.meta):
             self._failed_hubs.add(node.name)
             self._deadlines.arm(self._next_hub, now + DIAL_PAUSE_S_MIN, self._dial_hub)
@@ -103,7 +111,25 @@ class Reconnector:
         )
         if peer is not None:
             self._dial_peer(peer, now)
+        self._planned_pause_s = self._mean_pause_s(now)
         self._deadlines.arm(self._next, now + pause_s, self._dial_next)
+
+    def _replan(self, now: float) -> None:
+        """Shorten the rest of the current pause by the factor by which the rate has risen.
+
+        Drawing a new pause instead would give an early attempt another chance with every member
+        that fails or leaves, and so multiply the rate for peers that failed long ago.
+        """
+        remaining_s, pause_s = self._next.at - now, self._mean_pause_s(now)
+        if remaining_s > DIAL_PAUSE_S_MIN and pause_s < self._planned_pause_s:
+            remaining_s *= pause_s / self._planned_pause_s
+            self._planned_pause_s = pause_s
+            self._deadlines.arm(self._next, now + remaining_s, self._dial_next)
+
+    def _mean_pause_s(self, now: float) -> float:
+        return self._members.lost.mean_pause_s(
+            present=self._members.present_count, interval_s=self._interval_s, now=now
+        )
 
     def _dial_hub(self, now: float) -> None:
         """Redial the failed hubs while the local member is a dependent without a hub.

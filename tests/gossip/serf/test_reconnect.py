@@ -84,10 +84,42 @@ def test_peer_that_refuses_is_redialed_until_the_local_member_leaves(is_leaving)
     assert of_type(PeerFound, bench.effects) == []
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_failure_starts_the_initial_reconnect_rate_at_once(seed):
+    bench = Bench(members=2, swim=QUIET, seed=seed)
+    bench.run_for(31)
+    bench.receive(dead("m1", 1, "m2"))
+    # Two members share 20 attempts per 30 s, with a jitter of 50%.
+    assert {dial.to for dial in of_type(OpenPushPull, bench.run_for(4.7))} == {address(1)}
+
+
+def test_loss_of_many_peers_causes_about_one_attempt_a_second():
+    bench, dials = Bench(members=60, swim=QUIET), []
+    for number in range(1, 61):
+        bench.receive(dead(name(number), 1, "m99"))
+        dials += of_type(OpenPushPull, bench.run_for(0.25))
+    assert 3 <= len(dials) <= 15
+
+
+@pytest.mark.parametrize("has_left", [True, False])
+def test_frequent_departures_do_not_multiply_the_rate_for_an_old_peer(has_left):
+    bench, dials = Bench(members=3, swim=QUIET), []
+    bench.receive(dead("m1", 1, "m2"))
+    bench.run_for(120)
+    for number in range(4, 204):
+        bench.receive(alive(number))
+        bench.receive(dead(name(number), 1, name(number) if has_left else "m2"))
+        dials += of_type(OpenPushPull, bench.run_for(1))
+    # From 120 to 320 s after its failure, this member's third of the attempts is 6.5.
+    assert sum(dial.to == address(1) for dial in dials) <= 9
+
+
 @pytest.mark.parametrize(
     ("joiner", "interval_s", "is_dialed"), [(1, 3600, True), (3, 3600, False), (1, 7, True)]
 )
-def test_only_a_returning_peer_brings_the_next_attempt_forward(joiner, interval_s, is_dialed):
+def test_returning_peer_hastens_the_next_attempt_but_a_new_member_does_not(
+    joiner, interval_s, is_dialed
+):
     bench = Bench(members=2, swim=QUIET, serf=SerfConfig(reconnect_interval_s=interval_s))
     for message in dead("m1", 1, "m9"), dead("m2", 1, "m9"), alive(joiner, 2):
         bench.receive(message)
