@@ -1,4 +1,10 @@
-"""Tracks node name conflicts. Gossip repeats a conflict for as long as both members exist."""
+"""Tracks node name conflicts. Gossip repeats a conflict for as long as both members exist.
+
+The agent that had the name first keeps it (`catalog/replica/identity.py`), and stopping the second
+does not affect the first. The second gets the name when the first leaves, or `DEAD_NODE_RECLAIM_S`
+(`lan.py`) after the first is declared failed. If both start at once, each can be hidden in turn,
+and `?consistent` reads on some agents are stale until one is renamed.
+"""
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence

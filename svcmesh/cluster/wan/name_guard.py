@@ -4,6 +4,11 @@ A new cluster refuses a WAN pool in which its name is in use (`name_refusal.py`)
 refuses no cluster, because it cannot tell a new one from a replaced one that has come back, and a
 conflict must not keep other datacenters apart. A server can also join before it has a cluster ID.
 So every server saves which cluster has each name (`name_claims.py`), and uses only that one.
+
+A second cluster is therefore admitted if it joins before its first election, or during an outage
+of the first. Servers tell new servers of their own datacenter which cluster has the name
+(`learning.py`). A datacenter that joins later does not know which was first: its requests for that
+name fail if it finds both running, and if it finds only one, it keeps using that one.
 """
 
 import asyncio

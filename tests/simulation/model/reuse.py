@@ -1,7 +1,7 @@
 """Extends the steps with hosts that reuse a running host's name or a dead host's address.
 
 Neither is a fault of the running host, so all invariants about its instances and sessions still
-apply: docs/operate/troubleshooting.md#two-agents-with-the-same-name
+apply: docs/operate/troubleshooting.md#duplicate-node-names-and-ids
 """
 
 import copy
