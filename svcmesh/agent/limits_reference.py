@@ -51,7 +51,6 @@ from svcmesh.integrations.xds.calls import (
 from svcmesh.integrations.xds.endpoints import FOLLOWED_MAX
 from svcmesh.integrations.xds.stream import NAMES_MAX
 from svcmesh.lib import files
-from svcmesh.lib.disk import group_commit
 from svcmesh.lib.files import format_size
 from svcmesh.lib.filters.compiler import REGEXES_MAX
 from svcmesh.lib.filters.parser import DEPTH_MAX, EXPRESSION_CHARS_MAX
@@ -74,7 +73,6 @@ from svcmesh.services.definitions.services import (
     META_PAIRS_MAX,
     META_VALUE_BYTES_MAX,
 )
-from svcmesh.store.forwarding.forwarder import HOLD_FROM_MS, HOLD_UNTIL_MS
 from svcmesh.store.forwarding.snapshots import OPEN_MAX
 
 FILES: Final = (
@@ -345,31 +343,14 @@ A job that runs less often therefore raises no alert. Open blocking queries and 
 asking. Instances that leave a name within ten seconds count as its last ones together. Without
 servers, an agent knows only its own clients. With `disable_lookup_stats`, its clients are not seen.
 
-## Waits and retries
+## Concurrent checks and template commands
 
-| Situation | What happens |
-| --- | --- |
-| A change is in effect, but could not be saved | It is retried \
-every {group_commit.RETRY_S:.0f} s, and at shutdown |
-| A follower has not heard from the leader for {HOLD_FROM_MS / 1000:g} s \
-| It holds requests, because an election is likely, until it hears from a leader or the silence \
-has lasted {HOLD_UNTIL_MS / 1000:g} s |
-| {PROBES_MAX:,} health checks are running, or one for every 8 file descriptors | Further checks \
-wait. Checks that are known to be slow use at most half of that number |
-| The command of `svcmesh template` runs for {COMMAND_S:.0f} s | It is stopped, and has failed |
-| A local server hangs | Writes to other datacenters are delayed for about five seconds, \
-until that is detected |
-| The connection breaks during a write to another datacenter | The agent asks the remote server \
-about the write, and repeats it only if the first copy can never be applied |
-| No remote server that sees a majority of its datacenter responds | Servers that are known \
-to have failed are not waited for, and at most two others for about a second each |
-| A server has just started | It reports an unknown datacenter as unreachable until the other \
-local servers have told it which datacenters exist. If it knew another datacenter before, or its \
-`retry_join_wan` is failing, that lasts until it reaches one |
-| The host loses the agent's [address](../operate/restarts.md#which-address-the-agent-chooses), \
-whether private, public or IPv6 | If it was on an interface with a default route, the agent waits \
-for an address on that interface, or on another with a default route. It therefore does not \
-switch to a bridge such as `docker0` while its uplink is down |
+| Item | Limit | If exceeded |
+| --- | --- | --- |
+| Health checks that run at once | {PROBES_MAX:,}, or one for every 8 file descriptors. \
+Checks that are known to be slow use at most half of that number | further checks wait |
+| Run time of the command of `svcmesh template` | {COMMAND_S:.0f} s \
+| it is stopped, and has failed |
 
 ## Change history on disk
 

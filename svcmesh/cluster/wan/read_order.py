@@ -3,7 +3,12 @@
 A server that does not see a majority of its datacenter's servers may be cut off from most services
 and from its Raft leader. It therefore declines a read that prefers a majority, and the next server
 is asked. If no other server responds, those that declined are asked again without the preference,
-so that discovery does not need a quorum.
+so that discovery does not need a quorum. An empty result from such a server is an error only if
+that server is alone (`catalog/readiness.py`).
+
+Servers are asked nearest first, and those that have left do not count toward the majority. Once a
+server has declined, the read does not wait for servers that are known to have failed, and waits for
+at most `ASKED_MAX` others.
 """
 
 from collections import deque
