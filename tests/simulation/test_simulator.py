@@ -2,6 +2,7 @@
 
 import os
 import re
+import resource
 import subprocess
 import sys
 from pathlib import Path
@@ -49,6 +50,26 @@ def test_agents_open_no_real_socket_and_start_no_real_thread(cluster):
 
     assert "open" in events
     assert not [event for event in events if event.startswith(("socket.__new__", "_thread.start"))]
+
+
+def test_agents_learn_nothing_about_the_real_machine(cluster):
+    paths = set()
+
+    def note_path(event, arguments):
+        if event in ("open", "os.listdir", "os.scandir"):
+            paths.add(str(arguments[0]))
+
+    sys.addaudithook(note_path)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (512, 512))  # Each simulation has its own process.
+
+    cluster.start("s1 c1")
+
+    agent = cluster["c1"]
+    assert agent.get("agent/host")["Memory"] is None
+    assert agent.get("agent/self")["Stats"]["runtime"]["cpu_count"] == "2"
+    assert agent.get("agent/metrics")["Gauges"]
+    assert not agent.doctor()
+    assert not [path for path in paths if path.startswith(("/etc", "/proc", "/sys"))]
 
 
 def test_model_notices_a_write_that_was_acknowledged_but_not_saved(cluster, monkeypatch):

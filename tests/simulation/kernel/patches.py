@@ -2,15 +2,18 @@
 
 import _ssl
 import asyncio
+import builtins
 import concurrent.futures
 import ctypes
 import enum
 import errno
 import fcntl
 import importlib
+import io
 import itertools
 import os
 import pkgutil
+import platform
 import random
 import selectors
 import socket
@@ -32,6 +35,8 @@ NOT_SIMULATED = ("__main__", "client.", "testing", "simulate", "integrations.", 
 """The beginnings of the names of modules that simulated agents do not use, within a package."""
 IMPORTED_LAZILY = ("_strptime", "encodings.idna", "tarfile", "cryptography.hazmat.backends.openssl")
 """Imported in advance, because every simulation would otherwise pay for them."""
+MACHINE_DIRECTORIES = ("/etc/", "/proc/", "/sys/")
+"""These describe the real machine, so they do not exist for a simulated process."""
 
 
 class Exec(BaseException):
@@ -46,6 +51,7 @@ def install():
     _patch_disk()
     _patch_network()
     _patch_processes()
+    _hide_machine()
     for name in IMPORTED_LAZILY:
         importlib.import_module(name)
     _patch_agent([module for name in PACKAGES for module in _import_all(name)])
@@ -194,6 +200,28 @@ def _patch_processes():
     asyncio.SelectorEventLoop = event_loop.EventLoop
     event_loop.share_asyncgen_hooks()
     concurrent.futures.Future.result = locks.future_result
+
+
+def _hide_machine():
+    """Keep the real machine's name, processors, memory, ports and settings from the agents."""
+
+    def hiding(real):
+        def call(path=".", *args, **options):
+            if scheduler.process and f"{path}/".startswith(MACHINE_DIRECTORIES):
+                raise sockets.os_error(errno.ENOENT)
+            return real(path, *args, **options)
+
+        return call
+
+    def host_name():
+        return scheduler.process.host.name if scheduler.process else "simulator"
+
+    builtins.open = io.open = hiding(io.open)
+    for name in ("open", "stat", "lstat", "listdir", "readlink"):
+        setattr(os, name, hiding(getattr(os, name)))
+    os.cpu_count = lambda: 2
+    platform.node = socket.gethostname = host_name
+    socket.if_nametoindex = ["lo", "eth0", "tun0"].index
 
 
 def _import_all(name):
