@@ -1,7 +1,8 @@
 """A pytest plugin that fails, instead of skipping, the tests whose programs are missing.
 
 CI enables it with `SVCMESH_REQUIRE_PROGRAMS=1`, so that a broken installation cannot hide tests.
-It recognizes these skips by the words "not installed" in the reason. Tests that the machine cannot
+It recognizes these skips by the words "not installed" in the reason. It also fails the skips of
+`kernel_features.py`, so that a broken probe cannot hide tests. Other tests that the machine cannot
 run, for example because it has no IPv6, are still skipped.
 """
 
@@ -9,6 +10,8 @@ from collections.abc import Generator
 from typing import TypeVar
 
 import pytest
+
+from tests.kernel_features import REASON_PREFIX
 
 VARIABLE = "SVCMESH_REQUIRE_PROGRAMS"
 
@@ -18,7 +21,7 @@ Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 def fail_if_program_is_missing(report: Report) -> Report:
     if report.skipped and isinstance(report.longrepr, tuple):
         _file, _line, reason = report.longrepr
-        if "not installed" in reason:
+        if "not installed" in reason or REASON_PREFIX in reason:
             report.outcome = "failed"
             report.longrepr = f"{reason.removeprefix('Skipped: ')}, and {VARIABLE} is set"
     return report

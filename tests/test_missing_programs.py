@@ -13,6 +13,11 @@ ROOT = Path(__file__).parents[1]
 TESTS = """
 import pytest
 from tests.interop.processes import require_program
+from tests.kernel_features import needs
+
+@needs("a feature", lambda: False)
+def test_kernel_feature():
+    pass
 
 def test_program():
     require_program("no-such-program")
@@ -25,7 +30,7 @@ MODULE = "import pytest; pytest.importorskip('no_such_module', reason='it is not
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("value", "summary"), [("", "3 skipped in"), ("1", "1 failed, 1 skipped, 1 error in")]
+    ("value", "summary"), [("", "4 skipped in"), ("1", "1 failed, 1 skipped, 2 errors in")]
 )
 def test_missing_programs_fail_only_if_required(tmp_path: Path, value: str, summary: str) -> None:
     (tmp_path / "test_functions.py").write_text(TESTS)

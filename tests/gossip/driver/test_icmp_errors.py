@@ -2,7 +2,6 @@
 
 import errno
 import socket
-import sys
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -18,10 +17,11 @@ from gossip.driver.sockets import AddressFamily, listen
 from gossip.types import Address
 from gossip.wire import PacketCodec
 from gossip.wire.messages import PacketMessage
+from tests.kernel_features import needs_icmp_errors
 from tests.networks import needs_ipv6
 from tests.patience import until
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports ICMP errors")
+pytestmark = needs_icmp_errors
 
 
 @dataclass

@@ -17,6 +17,7 @@ from svcmesh.diagnostics.detectors.agent import AgentFacts
 from svcmesh.diagnostics.findings import Facts
 from svcmesh.net.rpc import Callers
 from svcmesh.telemetry.metrics import LONGEST_STALL, Metrics, MetricsRuntime, Series
+from tests.kernel_features import needs_proc_limits
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent, member
 
@@ -112,12 +113,20 @@ async def test_prometheus_output_is_parsable() -> None:
             for sample in family.samples
         }
         assert values["consul_state_nodes",] == 1
-        assert 0 < values["process_open_fds",] <= values["process_max_fds",]
         assert values["consul_runtime_sys_bytes",] == values["consul_runtime_alloc_bytes",]
         assert values["consul_serf_members", "alive"] == 2
         assert values["consul_gossip_dropped_total", "checksum"] == 9
         assert values["consul_http_GET_v1_catalog_nodes_count",] == 1
         assert values["consul_http_GET_v1_catalog_nodes", "0.99"] > 0
+
+
+@needs_proc_limits
+async def test_prometheus_output_has_the_open_files_and_their_limit():
+    async with serving(with_members()) as client:
+        answer = await client.get("/v1/agent/metrics?format=prometheus")
+    families = text_string_to_metric_families(answer.text)
+    values = {sample.name: sample.value for family in families for sample in family.samples}
+    assert 0 < values["process_open_fds"] <= values["process_max_fds"]
 
 
 def test_a_stall_of_the_loop_is_measured() -> None:

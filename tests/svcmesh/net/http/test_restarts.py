@@ -2,7 +2,6 @@
 
 import asyncio
 import socket
-import sys
 from collections.abc import AsyncGenerator, Iterator
 from pathlib import Path
 
@@ -22,6 +21,7 @@ from svcmesh.net.http.messages import (
 from svcmesh.net.http.server import HttpServer
 from svcmesh.net.http.settings import UnixSocketSettings
 from tests.builders import new_connection_limiter
+from tests.kernel_features import needs_pollrdhup
 from tests.networks import OWN_ADDRESS
 from tests.patience import until
 from tests.svcmesh.net.http.test_connection import GET, PUT, Peer, echo, immediate, run
@@ -173,7 +173,7 @@ async def send(address: ListenAddress, data: bytes):
     return reader, writer
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reveals a close behind unread data")
+@needs_pollrdhup
 async def test_queued_requests_are_served_unless_the_client_of_a_write_has_gone(address) -> None:
     seen = []
 

@@ -22,6 +22,7 @@ from svcmesh.net.rpc.parts import PART_BYTES
 from svcmesh.net.rpc.token_context import TOKEN
 from tests import virtual
 from tests.builders import new_rpc_pool
+from tests.kernel_features import needs_tcp_counters
 from tests.svcmesh.net.rpc.test_misbehaving_peers import Recorder, frame, repeat
 from tests.svcmesh.net.rpc.virtual_network import Host, Network, Wire
 from tests.svcmesh.net.rpc.wire import raw
@@ -175,6 +176,7 @@ def test_invalid_parts_close_the_connection(frames: list[list[object]], reason: 
     virtual.run(main())
 
 
+@needs_tcp_counters
 def test_send_state_reads_the_kernel_counters() -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
