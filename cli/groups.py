@@ -215,5 +215,5 @@ def refuse_on_windows(subject: str) -> None:
 def _needs_unix(subject: str) -> CommandError:
     return CommandError(
         f"{subject} does not run on Windows, because it needs Unix signals, process groups or file "
-        "modes. Use Linux, for example with WSL."
+        "modes. Use Linux, for example with WSL 2."
     )

@@ -11,6 +11,7 @@ from typing import IO, TYPE_CHECKING, Final
 
 from svcmesh import USER_AGENT
 from svcmesh.lib.golang.formats import join_host_port
+from svcmesh.lib.system import tune
 from svcmesh.net.api_connection import ApiConnection
 from svcmesh.net.http_response import InvalidResponseError, ResponseReader
 
@@ -108,7 +109,7 @@ class Connection:
             self._socket.connect(access.socket_path)
             return
         self._socket = socket.create_connection((access.host, access.port), self._timeout_s)
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        tune(self._socket, socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if self._tls is not None:
             name = access.tls.server_name or access.host
             self._socket = self._tls.wrap_socket(self._socket, server_hostname=name)

@@ -88,7 +88,8 @@ class AddressFamily:
 def prepare_stream_socket(sock: socket.socket) -> None:
     """Make a socket nonblocking and set `TCP_NODELAY`, since short requests await replies."""
     sock.setblocking(False)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    with suppress(OSError):  # the connection also works without it
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
 
 def limit_segments(sock: socket.socket, segment_bytes: int) -> None:

@@ -65,22 +65,36 @@ def allow_rebinding(sock: socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
 
 
+def tune(sock: socket.socket, level: int, option: int, value: int) -> None:
+    """Set a socket option that a connection can work without. Do nothing if the kernel refuses it.
+
+    A constant in `socket` shows only what Python was built with. WSL 1, for example, refuses
+    `TCP_USER_TIMEOUT`, and macOS refuses most options once the peer has reset the connection.
+    """
+    with suppress(OSError):
+        sock.setsockopt(level, option, value)
+
+
 def enable_keepalive(sock: socket.socket, *, idle_s: int, interval_s: int, probes: int) -> None:
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    tune(sock, socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     if TCP_KEEPIDLE:
-        sock.setsockopt(socket.IPPROTO_TCP, TCP_KEEPIDLE, idle_s)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval_s)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, probes)
+        tune(sock, socket.IPPROTO_TCP, TCP_KEEPIDLE, idle_s)
+    tune(sock, socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval_s)
+    tune(sock, socket.IPPROTO_TCP, socket.TCP_KEEPCNT, probes)
 
 
 def set_user_timeout(sock: socket.socket, timeout_s: int) -> None:
     """Make Linux abort the connection if sent data stays unacknowledged for `timeout_s`."""
     if (option := getattr(socket, "TCP_USER_TIMEOUT", None)) is not None:
-        sock.setsockopt(socket.IPPROTO_TCP, option, 1000 * timeout_s)
+        tune(sock, socket.IPPROTO_TCP, option, 1000 * timeout_s)
 
 
 def tcp_info(sock: socket.socket, size_bytes: int) -> bytes:
-    """Return the first `size_bytes` of Linux's `struct tcp_info`. Missing fields are zero."""
+    """Return the first `size_bytes` of Linux's `struct tcp_info`. Missing fields are zero.
+
+    Raises:
+        OSError: The kernel refuses `TCP_INFO`.
+    """
     option = getattr(socket, "TCP_INFO", None)
     info = b"" if option is None else sock.getsockopt(socket.IPPROTO_TCP, option, size_bytes)
     return info.ljust(size_bytes, b"\0")

@@ -111,3 +111,13 @@ def test_sockets_never_block_and_only_the_tcp_port_can_be_reused(monkeypatch, ho
 def test_only_an_icmp_port_unreachable_is_a_refusal(option, report, source, expected):
     sock = Mock(recvmsg=lambda *_: (b"", [(socket.SOL_IP, option, report)], 0, source))
     assert next_refusal(sock, IPV4) == expected
+
+
+def test_only_an_option_that_decides_the_address_family_can_fail_a_connection(monkeypatch):
+    def refuse(*arguments):
+        raise OSError(errno.ENOPROTOOPT, "Protocol not available")
+
+    monkeypatch.setattr(socket, "socket", lambda *_: Mock(setsockopt=refuse))
+    IPV4.new_stream_socket()
+    with pytest.raises(OSError, match="Protocol not available"):
+        AddressFamily("::1").new_stream_socket()

@@ -1,12 +1,14 @@
 """Keepalive, and detection of unacknowledged retransmissions from the kernel's TCP_INFO."""
 
+import errno
 import socket
 import struct
 from typing import cast
 
 import pytest
 
-from svcmesh.net.rpc.sockets import is_unacknowledged, keep_alive, send_state
+from svcmesh.net.rpc.sockets import SendState, is_unacknowledged, keep_alive, send_state
+from tests.kernel_features import needs_user_timeout
 
 
 class Socket:
@@ -31,7 +33,7 @@ def test_repeated_retransmission_timeouts_are_detected(
     assert is_unacknowledged(cast("socket.socket", Socket(*info))) is expected
 
 
-@pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="needs Linux")
+@needs_user_timeout
 def test_idle_and_busy_connections_tolerate_30_seconds_of_silence():
     with socket.socket() as sock:
         keep_alive(sock)
@@ -51,3 +53,26 @@ def test_window_is_limited_by_congestion_and_by_the_peer(peer_window, expected, 
     for offset, value in {16: 1400, 80: 10, 228: peer_window}.items():
         struct.pack_into("=I", info, offset, value)
     assert send_state(Socket(*info)).window_bytes == expected
+
+
+class WithoutOptions(socket.socket):
+    """A socket whose kernel refuses every option, as WSL 1 refuses some."""
+
+    def setsockopt(self, *arguments):
+        raise OSError(errno.ENOPROTOOPT, "Protocol not available")
+
+    getsockopt = setsockopt
+
+
+def test_refused_options_do_not_fail_a_connection():
+    with WithoutOptions() as sock:
+        keep_alive(sock)
+        assert not is_unacknowledged(sock)
+        assert send_state(sock) == SendState()
+
+
+def test_refused_option_does_not_prevent_the_others(monkeypatch):
+    monkeypatch.setattr("svcmesh.lib.system.TCP_KEEPIDLE", 9999)
+    with socket.socket() as sock:
+        keep_alive(sock)
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT) == 5
