@@ -7,6 +7,7 @@ import psutil
 import pytest
 
 from svcmesh.config import interfaces
+from svcmesh.config.loading import load_config
 
 ROUTES = """\
 Iface Destination Gateway  Flags RefCnt Use Metric Mask     MTU Window IRTT
@@ -69,3 +70,14 @@ def test_bridge_is_local_without_a_default_route_or_a_port_to_other_hosts(
         (tmp_path / bridge / "brif" / port).mkdir(parents=True)
     found = addresses_of(*ports, "veth1").items()
     assert {name for name, one in found if one.is_local_bridge} == {"virbr0", "docker0"}
+
+
+def test_without_netlink_the_error_names_bind_addr_and_a_fixed_address_works(monkeypatch):
+    def refuse():
+        raise OSError(errno.EAFNOSUPPORT, "Address family not supported by protocol")
+
+    monkeypatch.setattr(psutil, "net_if_addrs", refuse)
+    with pytest.raises(OSError, match=r"not supported by protocol.*netlink.*set bind_addr"):
+        load_config({"data-dir": "/data"}, [])
+    config = load_config({"data-dir": "/data", "bind": "10.0.0.5"}, [])
+    assert config.advertise_addr == "10.0.0.5"
