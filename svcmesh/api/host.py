@@ -95,12 +95,13 @@ def _processor(block: str) -> Json:
     for line in block.splitlines():
         name, _, value = line.partition(":")
         fields[name.strip()] = value.strip()
+    stepping = fields.get("stepping", "")  # gVisor writes "unknown".
     return {
         "cpu": int(fields["processor"]),
         "vendorId": fields.get("vendor_id", ""),
         "family": fields.get("cpu family", ""),
         "model": fields.get("model", ""),
-        "stepping": int(fields.get("stepping", "0")),
+        "stepping": int(stepping) if stepping.isdecimal() else 0,
         "physicalId": fields.get("physical id", ""),
         "coreId": fields.get("core id", ""),
         "cores": 1,
