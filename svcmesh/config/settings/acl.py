@@ -42,8 +42,9 @@ class AclTokens:
             "even when no server is reachable.")
     replication: str = setting("acl.tokens.replication", S, "", is_secret=True, reloadable=True,
         aliases=("acl_replication_token",),
-        doc="On servers in secondary datacenters: a token with `acl:write` in the primary "
-            "datacenter, used to replicate policies, roles and global tokens.")
+        doc="On servers in secondary datacenters: a token with `acl:write` and `operator:write` "
+            "in the primary datacenter. It replicates policies, roles and global tokens. Without "
+            "`operator:write`, the secondary's clients get no mesh or `auto_encrypt` certificates.")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
