@@ -4,11 +4,11 @@ import asyncio
 import re
 import shutil
 from contextlib import AsyncExitStack, asynccontextmanager
-from pathlib import Path
 
 import pytest
 
 from svcmesh.acl.agent_tokens import TokenKind
+from svcmesh.agent import persistent_state
 from svcmesh.agent.agent import Agent
 from svcmesh.config import load_config
 from svcmesh.errors import StorageError
@@ -42,8 +42,7 @@ DAMAGE = {
 
 
 def documented_files():
-    manual = (Path(__file__).parents[3] / "docs/reference/data-directory.md").read_text()
-    cells = re.findall(r"^\| (`.*?) \|", manual.partition("\n## ")[0], re.M)
+    cells = re.findall(r"^\| (`.*?) \|", persistent_state.__doc__, re.M)
     return {*re.findall(r"`(.*?)`", " ".join(cells).replace("DATACENTER", "dc1"))}
 
 
