@@ -4,6 +4,12 @@ Examples are `{{ GetInterfaceIP "eth0" }}` and `{{ GetAllInterfaces | include "n
 "address" }}`. A template is a pipeline: a source of interface addresses, then stages that filter,
 sort and format them (`address_selectors.py`). `GetPreferredIP`, which `svcmesh init` writes, is not
 part of go-sockaddr.
+
+As in Consul, `GetPrivateIP` prefers the default route's interface, then IPv4, then the largest
+network, and `GetInterfaceIP` takes a regular expression. On Linux, templates and automatic
+detection prefer a stable IPv6 address to a temporary or deprecated one (`interfaces.py`). Detection
+ignores an address on `lo`, such as a load balancer's, if the host has another. If one of several
+templates in `client_addr` finds nothing, the agent starts without that listener.
 """
 
 import ipaddress

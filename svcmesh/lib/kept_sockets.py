@@ -12,6 +12,8 @@ its timeout before it tries its next server. So each start that inherits sockets
 with systemd until it has succeeded. The last permitted attempt takes the sockets back from systemd,
 and they close with that process, however it fails. A failure before `inherit` cannot be counted, so
 the unit retries only the exit status that the agent uses afterward (`RETRY_STATUS`).
+systemd also retries after an early signal, a timeout, status 0 or its own result `resources`. The
+sockets then stay open until the unit is stopped.
 
 systemd returns sockets only to the process that it starts. An agent behind a wrapper stores none.
 """

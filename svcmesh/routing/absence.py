@@ -1,6 +1,10 @@
 """Decides why a name has no answer: because of a failure, or on request. No I/O.
 
 `doctor`, `why`, the web UI and the metrics all report the result of `classify`.
+
+To tell an outage from a withdrawal, an agent must know why the last instances were removed. If it
+missed the removal, it uses the report of an agent that saw it: a server, or the agent that a client
+asks. If none saw it, the tombstone in the catalog has the reason for ten minutes.
 """
 
 from collections.abc import Iterable, Sequence

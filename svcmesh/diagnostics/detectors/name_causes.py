@@ -1,4 +1,8 @@
-"""Adds the causes, start and headline to the outage of a name such as `primary.db`. No I/O."""
+"""Adds the causes, start and headline to the outage of a name such as `primary.db`. No I/O.
+
+The causes and the start are those of the instances that the name selects or last selected. If the
+agent knows none, as for another datacenter, the outage starts with the first failed lookup.
+"""
 
 from collections.abc import Generator, Sequence
 from typing import Final

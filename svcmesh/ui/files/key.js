@@ -1,4 +1,5 @@
-// The page of one KV entry: its value and history. Saves use check-and-set.
+// The page of one KV entry: its value and history. Saves use check-and-set, and unsaved text survives a
+// reload. The page of a deleted key can still restore its earlier values.
 
 import { ApiError, get, path, put, remove } from "./api.js";
 import { act, notify } from "./actions.js";

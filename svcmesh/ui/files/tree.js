@@ -101,7 +101,11 @@ export async function removeTree({ params }, prefix) {
   return [...last.values()];
 }
 
-/** Restore deleted entries, and return a message that describes the result. */
+/**
+ * Restore deleted entries, and return a message that describes the result.
+ *
+ * Values and flags are restored, but not locks. A key that has been written since keeps its new value.
+ */
 export async function restoreEntries(context, entries) {
   const selected = entries.map((one) => ({ key: one.Key, flags: one.Flags, value: one.Value ?? "" }));
   const left = await write(context, selected, true);
