@@ -63,6 +63,11 @@ class LastState(Struct, frozen=True):
     """Whether a restart has renewed the TTL since its last heartbeat, so `expires_utc` is final."""
     tag: str = ""
     """The tag that the check decided. The result says nothing about another tag."""
+    source_digest: str = ""
+    """Identifies the probe that gave the result: see `saved_results.py`.
+
+    Empty if a release before 1.9.0 saved the result, or if it was taken over from a Consul agent.
+    """
 
     @property
     def is_from_crash(self) -> bool:

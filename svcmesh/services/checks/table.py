@@ -31,7 +31,7 @@ from msgspec.structs import replace
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.golang.strings import valid_utf8
 from svcmesh.services.checks.output_summary import normalize_cause, summarize_output
-from svcmesh.services.definitions.checks import OUTPUT_BYTES_MAX, CheckDefinition, Ttl
+from svcmesh.services.definitions.checks import OUTPUT_BYTES_MAX, CheckDefinition, CheckSource, Ttl
 from svcmesh.services.probes.kind import ProbeResult
 
 FIRST_RUN_SLOTS: Final = 4
@@ -142,6 +142,8 @@ class CheckState(Struct, frozen=True):
     """The outcome of the latest probe, before thresholds apply; None until a probe has finished."""
     restored_until: float | None = None
     """When a TTL that a restart of the agent renewed expires. None after a heartbeat or expiry."""
+    former_source: CheckSource | None = None
+    """If the check was edited and its status is still from before that, the source that it had."""
 
 
 class _Check(Struct, eq=False):
@@ -160,6 +162,8 @@ class _Check(Struct, eq=False):
     """When the last `REASONS_MAX` new reasons were published, oldest first."""
     is_output_obsolete: bool = False
     """Whether `output` does not come from the current probe target."""
+    former_source: CheckSource | None = None
+    """The source that `status` came from, if an edit has replaced that source."""
     checked_at: float | None = None
     last_result: HealthStatus | None = None
     successes: int = 0
@@ -263,6 +267,7 @@ class CheckTable:
             check.checked_at,
             check.last_result,
             check.expire_at if check.is_ttl_restored and check.expire_at < inf else None,
+            check.former_source,
         )
 
     def count(self, source: type) -> int:
@@ -311,6 +316,8 @@ class CheckTable:
             check.checked_at, check.last_report = old.checked_at, old.last_report
             check.is_new, check.last_result = old.is_new, old.last_result
             check.is_unconfirmed = old.is_unconfirmed
+            if (source := old.former_source or old.definition.source) != definition.source:
+                check.former_source = source
             check.reasons_at, check.is_output_obsolete = old.reasons_at, old.is_output_obsolete
         elif state is not None:
             check.status, check.output = state.status, self._shortened(definition, state.output)
@@ -348,7 +355,7 @@ class CheckTable:
         return self._drain_effects()
 
     def run_soon(self, check_id: str, *, is_unconfirmed: bool) -> None:
-        """Queue a newly added check for an early first run, as its saved state may be stale.
+        """Queue a newly added check for an early first run, as its initial status may be stale.
 
         With `is_unconfirmed`, that run ignores the failure thresholds.
         """
@@ -551,7 +558,8 @@ class CheckTable:
 
     def _set(self, check: _Check, status: HealthStatus, output: str, now: float) -> None:
         output = "" if self.discards_output else output
-        check.was_extended = False
+        is_new_source = check.former_source is not None
+        check.was_extended, check.former_source = False, None
         if status is not check.status:
             check.status, check.output, check.since = status, output, now
             self._schedule_deregistration(check, now)
@@ -561,7 +569,7 @@ class CheckTable:
             # A check starts as critical, so its first failure is not a change of status.
             check.output = output
             self._publish(check, is_noteworthy=True)
-        elif output != check.output:
+        elif output != check.output or is_new_source:
             check.output = output
             self._schedule_output(check, now)
         check.is_new = check.is_output_obsolete = False
