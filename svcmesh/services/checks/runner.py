@@ -80,6 +80,22 @@ class CheckRunner:
                     self._on_fact(effect)
         self._alarm.set(self.table.next_deadline_at)
 
+    def remove(self, check_id: str) -> None:
+        """Remove a check from the table, and stop waiting for the commands that it left behind."""
+        definition, commands = self.table[check_id].definition, self._dialer.commands
+        effects = self.table.remove(check_id)
+        if definition.runs_commands:
+            commands.release(definition.probe)
+            for effect in effects:
+                if isinstance(effect, CancelProbe) and (task := self._tasks.get(effect.run)):
+                    # The canceled run may leave a command behind too.
+                    task.add_done_callback(lambda _: commands.release(definition.probe))
+        self.apply_effects(effects)
+
+    def release_commands(self) -> None:
+        """Let every check run again that waits for a command from an earlier run."""
+        self._dialer.commands.release()
+
     def _on_timer(self) -> None:
         self.apply_effects(self.table.handle_timer(now=self._loop.time()))
 

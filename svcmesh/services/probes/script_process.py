@@ -19,11 +19,6 @@ from svcmesh.services.probes.kind import Probe, ProbeContext
 from svcmesh.services.probes.script import ScriptProbe
 from svcmesh.services.probes.unfinished import UnfinishedCommands
 
-STILL_RUNNING: Final = (
-    b"A process from an earlier run could not be killed, and still holds the check's output open. "
-    b"The check runs again when that process exits."
-)
-
 DISCARD_BYTES: Final = 256 * 1024
 DISCARD_PAUSE_S: Final = 0.05
 """Keeps a leftover process that prints endlessly from using up the agent's CPU time."""
@@ -39,9 +34,7 @@ async def run_script(probe: ScriptProbe, context: ProbeContext) -> tuple[int, in
     """
     require_children()
     commands, tail = context.dialer.commands, context.partial_output
-    tail += STILL_RUNNING  # This becomes the output if the wait times out.
-    await commands.wait_for(probe)
-    tail.clear()
+    await commands.wait_for(probe, tail)
     async with (
         _output_pipe(probe, commands) as (reader, writer),
         managed_child(probe.args, stdin=DEVNULL, stdout=writer, stderr=writer) as process,

@@ -4,8 +4,14 @@ Starting more of them would use up the connections of a service that already han
 """
 
 import asyncio
+from typing import Final
 
 from svcmesh.services.probes.kind import Probe
+
+STILL_RUNNING: Final = (
+    b"A process from an earlier run could not be killed. The check runs again when that process "
+    b"exits, after `svcmesh reload`, or if the check is deregistered and registered again."
+)
 
 
 class UnfinishedCommands(dict[asyncio.Task[object], Probe]):
@@ -15,7 +21,18 @@ class UnfinishedCommands(dict[asyncio.Task[object], Probe]):
         self[command] = probe
         command.add_done_callback(self.pop)
 
-    async def wait_for(self, probe: Probe) -> None:
-        """Wait until the commands from earlier runs of `probe` have ended."""
+    def release(self, probe: Probe | None = None) -> None:
+        """Stop waiting for the commands of `probe`, or of every probe. They may keep running."""
+        for command, owner in self.items():
+            if probe in (None, owner):
+                command.cancel()
+
+    async def wait_for(self, probe: Probe, partial_output: bytearray) -> None:
+        """Wait until the commands from earlier runs of `probe` have ended or are released.
+
+        If the wait is canceled, the empty `partial_output` is left with an explanation.
+        """
         if earlier := [command for command, owner in self.items() if owner == probe]:
+            partial_output += STILL_RUNNING
             await asyncio.wait(earlier)
+            partial_output.clear()
