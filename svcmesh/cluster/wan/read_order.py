@@ -6,9 +6,9 @@ is asked. If no other server responds, those that declined are asked again witho
 so that discovery does not need a quorum. An empty result from such a server is an error only if
 that server is alone (`catalog/readiness.py`).
 
-Servers are asked nearest first, and those that have left do not count toward the majority. Once a
-server has declined, the read does not wait for servers that are known to have failed, and waits for
-at most `ASKED_MAX` others.
+The nearest server is tried first. Servers that have left do not count toward the majority. Once a
+server has declined, the read skips servers that are known to have failed, and waits for at most
+`ASKED_MAX` others.
 """
 
 from collections import deque
