@@ -13,6 +13,7 @@ from gossip.swim.effects import (
     NameConflict,
     PingedWhileAlone,
     PushPullFinished,
+    ReachChanged,
     StallNoticed,
     SuspicionConfirmed,
     SuspicionEnded,
@@ -211,6 +212,7 @@ Event = (
     | KeyQueryReceived
     | NameVoteFinished
     | NameConflict
+    | ReachChanged
     | StallNoticed
     | SuspicionConfirmed
     | SuspicionEnded

@@ -91,6 +91,19 @@ class SuspicionEnded:
 
 
 @dataclass(frozen=True, slots=True)
+class ReachChanged:
+    """The local member is cut off from nearly all others. Requires `ring_pings`.
+
+    Each event replaces the previous one. Both sets are empty when the condition has ended.
+    """
+
+    silent: frozenset[MemberName]
+    """The members that do not answer, and have not been declared failed yet."""
+    reached: frozenset[MemberName]
+    """The members that have answered, and the local member."""
+
+
+@dataclass(frozen=True, slots=True)
 class PingedWhileAlone:
     """A member that knows no other was probed, so the pool of `address` still lists its name."""
 

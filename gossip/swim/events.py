@@ -10,6 +10,7 @@ from gossip.swim.effects import (
     NameConflict,
     PingedWhileAlone,
     PushPullFinished,
+    ReachChanged,
     StallNoticed,
     SuspicionConfirmed,
     SuspicionEnded,
@@ -63,6 +64,7 @@ SwimEffect = (
     | MessageDropped
     | NameConflict
     | PingedWhileAlone
+    | ReachChanged
     | StallNoticed
     | SuspicionConfirmed
     | SuspicionEnded

@@ -16,6 +16,7 @@ from gossip.swim.hubs.paths import PathTester
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.probe import ProbeRound, ProbeStep
 from gossip.swim.relays import choose_hubs, note_ack, ping_indirectly, ping_through
+from gossip.swim.small_side import SmallSideDetector
 from gossip.swim.state_merge import StateMerger
 from gossip.swim.table import MemberEntry
 from gossip.swim.tcp_ping import REFUSED, TIMEOUT, TcpPinger
@@ -43,6 +44,7 @@ class Prober:
         merger: StateMerger,
         packets: PacketBuilder,
         paths: PathTester,
+        small_side: SmallSideDetector,
         tcp_pinger: TcpPinger,
         emit: Emit,
     ) -> None:
@@ -51,7 +53,7 @@ class Prober:
         self._deadlines, self._awareness = context.deadlines, context.awareness
         self._ping_answered = delegate.ping_answered
         self._merger, self._packets, self._tcp_pinger = merger, packets, tcp_pinger
-        self._paths, self._emit = paths, emit
+        self._paths, self._small_side, self._emit = paths, small_side, emit
         self._seq_nos = context.seq_nos
         self._indirect_s = self._config.probe_interval_s - self._config.probe_timeout_s
         self._next_tick_at = 0.0
@@ -204,13 +206,20 @@ class Prober:
                 # A slow target's host has responded, and the relays were asked too late to nack.
                 self.unanswered_count += not (probe.has_nack or probe.is_target_slow)
                 if probe.failure_delta > 0:
-                    self._merger.accusation_check.note_silent_relays(now=now)
+                    self._handle_silent_relays(now)
                 self._end_round(probe.failure_delta, now=now)
                 suspect = self._suspect_message(probe)
                 self._merger.handle_suspect(suspect, now=now)
                 if self._config.fair_hearing:
                     delay_s = self._config.suspicion_mult * self._config.probe_interval_s
                     self._deadlines.call_at(now + delay_s, partial(self._remind, suspect))
+
+    def _handle_silent_relays(self, now: float) -> None:
+        self._merger.accusation_check.note_silent_relays(now=now)
+        # Rounds are postponed while this process is too slow to read its acks in time.
+        is_postponed = self._next_tick_at > now + self._config.probe_interval_s
+        if not is_postponed:
+            self._small_side.begin(now=now)
 
     def _remind(self, suspect: Suspect, now: float) -> None:
         """Repeat a suspicion to its target in every interval, while no other member shares it.

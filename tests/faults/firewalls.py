@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from gossip.config import GossipConfig, SerfConfig, SwimConfig
 from gossip.serf.events import Event, MemberFailed, MemberJoined, UserEventReceived
-from gossip.swim.effects import SuspicionConfirmed, SuspicionEnded
+from gossip.swim.effects import ReachChanged, SuspicionConfirmed, SuspicionEnded
 from svcmesh.simulate.member import SimulatedMember
 from svcmesh.simulate.pool import SimulatedPool
 from svcmesh.simulate.propagation import PropagationTracker
@@ -53,6 +53,8 @@ class FirewalledPool(SimulatedPool):
         self.keeps_events, self.is_hub = False, _is_server
         self.omitted: dict[SimulatedMember, set[str]] = defaultdict(set)
         """The members that each member has declared failed, or knows that two members suspect."""
+        self.silent: dict[SimulatedMember, frozenset[str]] = {}
+        """The last result of each member that has ever concluded that it is cut off."""
         self.wrongly_omitted: set[tuple[str, str]] = set()
         """Each member that has ever omitted a running one, together with that one."""
         self.wrongly_failed: set[tuple[str, str]] = set()
@@ -129,6 +131,10 @@ class FirewalledPool(SimulatedPool):
                 self._omit(viewer, name, has_failed=False)
             case MemberFailed(member):
                 self._omit(viewer, member.name, has_failed=True)
+            case ReachChanged(silent):
+                self.silent[viewer] = silent
+                running = silent.intersection(one.name for one in self.running())
+                self.wrongly_omitted.update((viewer.name, name) for name in running)
             case SuspicionEnded(name):
                 self.omitted[viewer].discard(name)
             case MemberJoined(member):

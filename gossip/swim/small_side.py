@@ -1,0 +1,219 @@
+"""Detects that the local member is cut off from nearly all of its pool.
+
+On the small side of a partition, the relays of a probe are beyond the cut too. Lifeguard then slows
+the probes down and no suspicion is confirmed, so SWIM needs about eight seconds for each member of
+the pool. This test takes a few seconds in all. Its steps are one probe timeout apart:
+
+1. Ping a sample of the members three times. Stop if half of them answer.
+2. Ping all members twice. Stop if fewer than `SILENT_SHARE_MIN` of them remain silent.
+3. Ping a sample of the silent ones by TCP, and through the hubs that have answered. Stop if that
+   reaches one, because then only UDP is blocked, or a firewall separates the members.
+4. Report the silent members, and keep pinging a few of them. One ack withdraws the whole result.
+
+The result goes only to the application, as `ReachChanged`. It is not gossiped and changes no
+member's state, so a wrong result cannot affect other members.
+"""
+
+from collections.abc import Iterable, Sequence
+from functools import partial
+from typing import Final
+
+from gossip.swim.context import SwimContext
+from gossip.swim.deadlines import Action, Deadline
+from gossip.swim.effects import OpenTcpPing, ReachChanged
+from gossip.swim.events import Emit
+from gossip.swim.piggyback import PacketBuilder
+from gossip.swim.relays import HUBS_ASKED_MAX, ping_through
+from gossip.swim.table import MemberEntry
+from gossip.swim.tcp_ping import NO_RESPONSE
+from gossip.types import Address, Incarnation, SeqNo
+
+SILENT_SHARE_MIN: Final = 3 / 4
+SILENT_COUNT_MIN: Final = 3
+FIRST_SAMPLE_SIZE: Final = 16
+FIRST_SAMPLE_ROUNDS: Final = 3
+BATCH_SIZE: Final = 64
+"""Pings per step. While they wait for ARP, more could fill the socket's send buffer."""
+LAST_SAMPLE_SIZE: Final = 8
+DIAL_TIMEOUTS: Final = 1.5
+"""The time limit of a TCP ping, in probe timeouts. Its result is needed two steps later."""
+
+
+class SmallSideDetector:
+    """Runs one test at a time, and maintains its result until that is withdrawn.
+
+    A hub runs no test, because applications pass its view on to others. Nor does a dependent,
+    because a firewall explains the silence around it.
+    """
+
+    def __init__(self, context: SwimContext, packets: PacketBuilder, emit: Emit) -> None:
+        self._context, self._packets, self._emit = context, packets, emit
+        self._config, self._topology = context.config.swim, context.topology
+        self._timer = Deadline()
+        self.silent: dict[Address, MemberEntry] = {}
+        """The members that have not answered since the test began. Empty between tests."""
+        self._silent_count_min = 0.0
+        self._reached: list[MemberEntry] = []
+        self._pinged: dict[SeqNo, Address] = {}
+        """The targets in steps 1 and 2. A host may send its ack from another of its addresses."""
+        self._stop_seq_no = SeqNo(0)
+        """The number of all pings in steps 3 and 4. Any ack for it ends the test."""
+        self._dials: set[int] = set()
+        """The latest TCP pings, except those to which the host has not responded at all."""
+        self._reported: dict[MemberEntry, Incarnation] = {}
+        """The members that are reported as silent, with their incarnations at that time."""
+
+    def begin(self, *, now: float) -> None:
+        """Begin a test unless one is running. Call this when relays fail to answer a probe."""
+        if self._timer.is_armed or not self._may_run:
+            return
+        context = self._context
+        peers = [one for one in context.table if one.name != context.name and not one.is_gone]
+        # The silence of a member that was never reached, or is behind a firewall, proves nothing.
+        tested = [
+            one for one in peers if one.tcp_reached and self._topology.presumes_path(one.name)
+        ]
+        self._silent_count_min = max(SILENT_COUNT_MIN, SILENT_SHARE_MIN * len(peers))
+        if len(tested) >= self._silent_count_min:
+            self.silent = {one.address: one for one in tested}
+            self._stop_seq_no = next(context.seq_nos)
+            self._ping_sample(self._sample(FIRST_SAMPLE_SIZE), FIRST_SAMPLE_ROUNDS, now)
+
+    def handle_ack(self, seq_no: SeqNo, source: Address) -> None:
+        """Record a UDP ack, whichever component has sent the ping."""
+        if seq_no == self._stop_seq_no:
+            self._end()
+        elif (member := self.silent.pop(self._pinged.get(seq_no, source), None)) is not None:
+            self._reached.append(member)
+            if self._reported or len(self.silent) < self._silent_count_min:
+                self._end()
+
+    def handle_tcp_ack(self, stream_id: int) -> None:
+        if stream_id in self._dials:
+            self._end()
+
+    def handle_tcp_failure(self, stream_id: int, reason: str) -> None:
+        if reason == NO_RESPONSE:
+            self._dials.discard(stream_id)
+
+    def handle_stall(self) -> None:
+        """Abandon an unfinished test, because acks may be waiting to be read."""
+        if not self._reported:
+            self._end()
+
+    @property
+    def _may_run(self) -> bool:
+        is_enabled = self._config.ring_pings and self._config.tcp_pings
+        return is_enabled and not (self._topology.is_hub or self._topology.is_dependent)
+
+    def _ping_sample(self, sample: list[MemberEntry], rounds: int, now: float) -> None:
+        if 2 * sum(one.address in self.silent for one in sample) <= len(sample):
+            self._end()
+        elif rounds:
+            self._ping_silent(sample)
+            self._continue_with(partial(self._ping_sample, sample, rounds - 1), now)
+        else:
+            members = list(self.silent.values())
+            batches = [members[at : at + BATCH_SIZE] for at in range(0, len(members), BATCH_SIZE)]
+            self._ping_batches(batches * 2, now)
+
+    def _ping_batches(self, batches: Sequence[list[MemberEntry]], now: float) -> None:
+        if batches:
+            self._ping_silent(batches[0])
+            self._continue_with(partial(self._ping_batches, batches[1:]), now)
+        else:
+            self._try_other_paths(self._sample(LAST_SAMPLE_SIZE), now)
+
+    def _try_other_paths(self, sample: list[MemberEntry], now: float) -> None:
+        context, seq_no = self._context, self._stop_seq_no
+        # Using other members as relays too would slow down the recovery from a one-way outage.
+        hubs = [one for one in self._reached if self._topology.is_hub_name(one.name)]
+        for member in sample:
+            self._dials.add(self._dial(member, now))
+            for hub in hubs[:HUBS_ASKED_MAX]:
+                ping_through(context, self._packets, hub, member, seq_no, wants_nack=False)
+
+        def ping_again(now: float) -> None:
+            """Notice a link that has returned since these members were last pinged."""
+            for member in sample:
+                self._ping(member, seq_no)
+            self._continue_with(partial(self._conclude, len(sample)), now)
+
+        self._continue_with(ping_again, now)
+
+    def _conclude(self, dial_count: int, now: float) -> None:
+        # In a full sample, one host that responds to TCP may be a neighbor whose agent hangs.
+        if len(self._dials) > (1 if dial_count == LAST_SAMPLE_SIZE else 0):
+            self._end()
+            return
+        self._reported = {one: one.incarnation for one in self.silent.values()}
+        self._report()
+        self._watch_by_udp(now)
+
+    def _watch_by_udp(self, now: float) -> None:
+        """Ping a silent member and a silent hub, since a firewall may let only the hub answer."""
+        hubs = [one for one in self._reported if self._topology.is_hub_name(one.name)]
+        for members in filter(None, ([*self._reported], hubs)):
+            self._ping(self._context.rng.choice(members), self._stop_seq_no)
+        self._continue_with(self._watch_by_tcp, now)
+
+    def _watch_by_tcp(self, now: float) -> None:
+        """Stop reporting the members that have failed or refuted, and dial one of the others."""
+        remaining = {
+            member: incarnation
+            for member, incarnation in self._reported.items()
+            if not member.is_gone and member.incarnation == incarnation
+        }
+        if not remaining:
+            self._end()
+            return
+        if len(remaining) < len(self._reported):
+            self._reported = remaining
+            self._report()
+        self._dials = {self._dial(self._context.rng.choice([*remaining]), now)}
+        self._continue_with(self._watch_by_udp, now)
+
+    def _continue_with(self, step: Action, now: float) -> None:
+        """Run `step` after the probe timeout, unless the test has ended by then."""
+
+        def run(now: float) -> None:
+            if self._may_run:
+                step(now)
+            else:
+                self._end()
+
+        self._context.deadlines.arm(self._timer, now + self._config.probe_timeout_s, run)
+
+    def _report(self) -> None:
+        silent = frozenset(one.name for one in self._reported)
+        reached = frozenset([self._context.name, *(one.name for one in self._reached)])
+        self._emit(ReachChanged(silent, reached))
+
+    def _end(self) -> None:
+        self._context.deadlines.cancel(self._timer)
+        if self._reported:
+            self._emit(ReachChanged(frozenset(), frozenset()))
+        self.silent, self._reached, self._reported = {}, [], {}
+        self._pinged, self._dials = {}, set()
+
+    def _sample(self, count: int) -> list[MemberEntry]:
+        return self._context.rng.sample([*self.silent.values()], min(count, len(self.silent)))
+
+    def _ping_silent(self, members: Iterable[MemberEntry]) -> None:
+        for member in members:
+            if member.address in self.silent:
+                seq_no = next(self._context.seq_nos)
+                self._pinged[seq_no] = member.address
+                self._ping(member, seq_no)
+
+    def _ping(self, member: MemberEntry, seq_no: SeqNo) -> None:
+        """Ping `member` without piggybacked rumors, whose transmissions would be wasted."""
+        self._packets.send_exactly(member, self._context.ping(seq_no, member.name))
+
+    def _dial(self, member: MemberEntry, now: float) -> int:
+        """Ping `member` by TCP, and return the stream ID."""
+        stream_id = next(self._context.stream_ids)
+        ping = self._context.ping(self._stop_seq_no, member.name)
+        deadline_at = now + DIAL_TIMEOUTS * self._config.probe_timeout_s
+        self._emit(OpenTcpPing(stream_id, member.address, ping, deadline_at))
+        return stream_id

@@ -1,0 +1,238 @@
+"""When a member concludes that it is cut off from nearly all others, and when it must not."""
+
+from itertools import product
+
+import pytest
+
+from gossip.serf.events import MemberStatus
+from gossip.swim.effects import OpenTcpPing, ReachChanged
+from gossip.swim.small_side import BATCH_SIZE
+from gossip.swim.tcp_ping import NO_RESPONSE, REFUSED, TIMEOUT
+from gossip.wire.messages import Ack, Ping
+from svcmesh.simulate.network import Link
+from tests.faults.firewalls import FirewalledPool
+from tests.gossip.machines import ME, address, alive, name, of_type
+from tests.gossip.swim.bench import ELSEWHERE, SwimBench, addressed
+
+ENDED = ReachChanged(frozenset(), frozenset())
+
+
+class CutOffBench(SwimBench):
+    """A member that reaches only the first `near` of its peers."""
+
+    def __init__(self, members, *, near=0, **settings):
+        super().__init__(members, **{"ring_pings": True, **settings})
+        self.silent = {address(number) for number in range(near + 1, members + 1)}
+        self.tcp_failure = lambda _to: NO_RESPONSE
+
+    def step(self):
+        before = len(self.effects)
+        for dial in of_type(OpenTcpPing, super().step()):
+            if dial.to in self.silent:
+                self.finish(dial, self.tcp_failure(dial.to))
+        return self.effects[before:]
+
+    def results(self, duration_s=15):
+        return of_type(ReachChanged, self.run_for(duration_s))
+
+
+@pytest.mark.parametrize(
+    ("members", "near", "is_cut_off"), [(2, 0, False), (3, 0, True), (20, 5, True), (20, 6, False)]
+)
+def test_three_quarters_of_the_peers_and_at_least_three_must_be_silent(members, near, is_cut_off):
+    bench = CutOffBench(members, near=near, suspicion_mult=100)
+    names = [name(number) for number in range(1, members + 1)]
+    expected = ReachChanged(frozenset(names[near:]), frozenset([ME, *names[:near]]))
+    assert bench.results(60) == [expected] * is_cut_off
+
+
+@pytest.mark.parametrize("setting", ["ring_pings", "tcp_pings"])
+def test_no_test_runs_without_a_setting_that_it_needs(setting):
+    assert CutOffBench(8, **{setting: False}).results() == []
+
+
+def test_members_that_tcp_has_never_reached_do_not_count_as_silent():
+    bench = CutOffBench(8)
+    for number in (1, 2, 3):
+        bench.entry(number).tcp_reached = False
+    assert bench.results() == []
+
+
+@pytest.mark.parametrize("failure", [REFUSED, TIMEOUT])
+@pytest.mark.parametrize(
+    ("members", "responding", "is_cut_off"), [(8, 1, True), (8, 2, False), (7, 1, False)]
+)
+def test_only_one_host_of_eight_may_respond_to_tcp(members, responding, is_cut_off, failure):
+    bench = CutOffBench(members)
+    hosts = [address(number) for number in range(1, responding + 1)]
+    bench.tcp_failure = lambda to: failure if to in hosts else NO_RESPONSE
+    assert bool(bench.results()) == is_cut_off
+
+
+def test_pings_are_paced_in_a_large_pool():
+    bench, counts = CutOffBench(300), []
+    while not of_type(ReachChanged, bench.effects):
+        counts.append(len(addressed(Ping, bench.step())))
+    assert BATCH_SIZE <= max(counts) <= BATCH_SIZE + 10
+
+
+def test_neighbor_whose_acks_come_from_another_address_is_reached():
+    bench = CutOffBench(20)
+    while not of_type(ReachChanged, bench.effects):
+        for to, ping in addressed(Ping, bench.step()):
+            if to == address(1):
+                bench.receive(Ack(ping.seq_no), ELSEWHERE)
+    assert of_type(ReachChanged, bench.effects)[0].reached == {ME, name(1)}
+
+
+def test_stall_abandons_a_test_but_not_its_result():
+    def results_with_stalls(bench):
+        for _ in range(20):
+            bench.run_for(1)
+            bench.call(bench.swim.handle_stall, 0.3)
+        return of_type(ReachChanged, bench.effects)
+
+    bench = CutOffBench(20, suspicion_mult=100)
+    assert results_with_stalls(bench) == []
+    [result] = bench.results()
+    assert results_with_stalls(bench) == [result]
+
+
+def test_any_ack_from_a_silent_member_withdraws_the_whole_result():
+    bench = CutOffBench(20, near=1)
+    assert bench.results(8)
+    assert of_type(ReachChanged, bench.receive(Ack(0), address(1))) == []
+    assert of_type(ReachChanged, bench.receive(Ack(0), address(2))) == [ENDED]
+
+
+def test_members_are_reported_until_they_have_failed_or_refuted():
+    bench = CutOffBench(4)
+    assert bench.results(8)
+    bench.put(1, "dead")
+    bench.receive(alive(2, 2))
+    assert [one.silent for one in bench.results(1)] == [{name(3), name(4)}]
+    bench.put(3, "dead")
+    bench.put(4, "left")
+    assert bench.results(1) == [ENDED]
+
+
+def split(pool, side):
+    """Cut `side` off, and return the other members."""
+    rest = [one for one in pool.members if one not in side]
+    pool.network.partition(*([one.address for one in group] for group in (side, rest)))
+    return rest
+
+
+def has_omitted(pool, side, rest):
+    far = {one.name for one in rest}
+    return all(pool.omitted[one] | pool.silent.get(one, set()) == far for one in side)
+
+
+@pytest.mark.parametrize(
+    ("size", "side_size"),
+    [(20, 1), (20, 2), pytest.param(100, 10, marks=pytest.mark.slow)],
+)
+def test_small_side_omits_the_other_side_until_the_link_returns(size, side_size):
+    pool = FirewalledPool(servers=3, clients=size - 3)
+    side = pool.clients[:side_size]
+    rest = split(pool, side)
+    assert pool.run_until(lambda: has_omitted(pool, side, rest), limit_s=10)
+    assert pool.silent.keys() == set(side)
+    assert all(MemberStatus.FAILED not in one.statuses().values() for one in side)
+    pool.network.heal()
+    pool.run_for(0.6)
+    assert not any(pool.silent.values())
+
+
+def test_server_on_the_small_side_does_not_conclude_that_it_is_cut_off():
+    pool = FirewalledPool(servers=3, clients=17)
+    split(pool, [pool.servers[0], pool.clients[0]])
+    pool.run_for(15)
+    assert pool.silent.keys() == {pool.clients[0]}
+
+
+@pytest.mark.parametrize("way", ["servers", "tcp"])
+def test_result_is_withdrawn_if_only_the_servers_or_only_tcp_return(way):
+    pool = FirewalledPool(servers=3, clients=17)
+    client = pool.clients[0]
+    rest = split(pool, [client])
+    assert pool.run_until(lambda: pool.silent, limit_s=10)
+    pool.network.heal()
+    for other in rest if way == "tcp" else pool.clients[1:]:
+        pool.network.block(other.address, client.address, streams_too=way != "tcp")
+    pool.run_for(1.1)
+    assert not pool.silent[client]
+
+
+def hang_repeatedly(pool, stop):
+    client = pool.clients[0]
+    for _ in range(8):
+        stop(client)
+        pool.run_for(pool.rng.uniform(0, 10))
+        client.resume()
+        pool.run_for(pool.rng.random())
+
+
+def lose_everywhere(pool):
+    for member in pool.members:
+        pool.network.set_link(member.address, Link(loss=0.3))
+
+
+def hang_all_others(pool):
+    for member in pool.members[:-1]:
+        member.pause()
+
+
+def block_udp_while_hosts_die(pool):
+    for pair in product(pool.members[-1:], pool.members[:-1]):
+        for source, target in (pair, reversed(pair)):
+            pool.network.block(source.address, target.address, streams_too=False)
+    for member in pool.clients[:2]:
+        member.crash(host_too=True)
+
+
+def lose_servers_behind_firewall(pool, age_s):
+    pool.add_firewall("hub")
+    pool.run_for(age_s)
+    for server in pool.servers:
+        server.crash(host_too=True)
+
+
+NO_PARTITION = {
+    "30% loss everywhere": lose_everywhere,
+    "60% loss on one link": lambda pool: pool.network.set_link(
+        pool.clients[0].address, Link(loss=0.6)
+    ),
+    "pauses": lambda pool: hang_repeatedly(pool, lambda one: one.pause()),
+    "delayed messages": lambda pool: hang_repeatedly(pool, lambda one: one.block()),
+    "one second per message": lambda pool: pool.clients[0].set_service_s(1),
+    "all other agents hang": hang_all_others,
+    "new firewall that drops": lambda pool: pool.add_firewall("hub"),
+    "new firewall that rejects": lambda pool: pool.add_firewall("hub", rejects=True),
+    "recent firewall without servers": lambda pool: lose_servers_behind_firewall(pool, 3),
+    "old firewall without servers": lambda pool: lose_servers_behind_firewall(pool, 100),
+    "only UDP is blocked": block_udp_while_hosts_die,
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("situation", NO_PARTITION)
+def test_no_member_concludes_that_it_is_cut_off_without_a_partition(situation, seed):
+    pool = FirewalledPool(servers=3, clients=13, seed=seed)
+    pool.network.has_lossy_streams = True
+    NO_PARTITION[situation](pool)
+    pool.run_for(30)
+    assert pool.silent == {}
+
+
+def test_dead_host_in_a_healthy_pool_starts_no_test(monkeypatch):
+    begun = []
+    monkeypatch.setattr(
+        "gossip.swim.small_side.SmallSideDetector.begin", lambda _, now: begun.append(now)
+    )
+    pool = FirewalledPool(servers=3, clients=13)
+    pool.run_for(10)
+    pool.clients[0].crash(host_too=True)
+    pool.run_for(10)
+    assert begun == []
