@@ -24,7 +24,7 @@ from svcmesh.queries.execution import QueryNotFoundError
 from svcmesh.queries.failover import candidates, has_failover
 from svcmesh.queries.selection import Selection
 from svcmesh.routing.answers import instance_answer
-from svcmesh.routing.explanation import SUSPECTED, Explanation, Verdict, add_remote
+from svcmesh.routing.explanation import SUSPECTED, UNREACHED, Explanation, Verdict, add_remote
 
 _TYPES: Final = {"": None, "SRV": None, "A": A, "AAAA": AAAA}
 
@@ -33,8 +33,8 @@ async def why_dns(call: Call) -> Response:
     """Say for each instance whether DNS returns it for `[TAG.]SERVICE.service.DOMAIN`, or why not.
 
     `?tag=` gives the tag, and `?type=` the record type. `?suspected` lists only the instances that
-    are omitted because their node is suspected. `?direct` ignores the routing policy, as a name
-    with a datacenter does.
+    are omitted because their node is suspected or out of reach. `?direct` ignores the routing
+    policy, as a name with a datacenter does.
     """
     type_ = await _prepare(call)
     if flag(call, "suspected"):
@@ -155,7 +155,8 @@ async def _omitted_suspects(call: Call, type_: int | None) -> Response:
     if call.components.view.suspects.avoided:  # The web UI polls this, and there rarely are any.
         found = await dns_explainer(call).explain(call.rest, call.param("tag") or None, type_)
         if found.routed is None or result_filter_of(call).policy(found.routed.policy):
-            omitted = {row: one for row, one in found.local.items() if one.other == SUSPECTED}
+            reasons = SUSPECTED, UNREACHED
+            omitted = {row: one for row, one in found.local.items() if one.other in reasons}
     entries = await collect(_entries(Explanation(None, omitted, []), result_filter_of(call)))
     return await json_response(call, Rows(entries, dict, name="Instances"))
 

@@ -17,7 +17,8 @@ from dnsserver.suspects import without_reported
 from svcmesh.catalog.records import RoutingRecord
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.routing.evaluation import Decision, Step, evaluate, local_services
+from svcmesh.dns.suspects import SuspectFilter
+from svcmesh.routing.evaluation import Choice, Decision, Step, evaluate, local_services
 from svcmesh.routing.remote import RemoteLookup, RemoteTargets
 from svcmesh.routing.selectors import Client, Selector, locate_client
 
@@ -46,13 +47,13 @@ class RoutedNames:
         view: CatalogView,
         pools: _Pools,
         remote: RemoteTargets,
-        without_suspects: Callable[[ServicePool], ServicePool],
+        suspects: SuspectFilter,
     ) -> None:
         """`pools` returns the local instances for a selector, filtered by the ACL token for DNS.
 
-        `without_suspects` is applied to the local instances that the evaluation has chosen.
+        `suspects` is applied to the local instances that the evaluation has chosen.
         """
-        self._without_suspects = without_suspects
+        self._suspects = suspects
         self._view, self._pools, self._remote = view, pools, remote
         self._datacenter = view.datacenter.lower()
         self._routes: dict[str, dict[bytes, Route]] = {}
@@ -104,20 +105,20 @@ class RoutedNames:
     def _to_route(
         self, policy: RoutingRecord, decision: Decision[ServicePool], stamp: CacheValidity | None
     ) -> Route:
-        targets = [
-            RouteTarget(without_reported(one.instances), datacenter, one.of.weight)
-            if (datacenter := one.of.target.datacenter)
-            else RouteTarget(self._without_suspects(one.instances), self._datacenter, one.of.weight)
-            for one in decision.choices
-        ]
         return Route(
-            targets,
+            [self._to_target(choice) for choice in decision.choices],
             stamp,
             is_unreachable=decision.step is Step.UNREACHABLE,
             is_split=decision.is_split,
             is_weighted=policy.is_weighted,
             client_group=self._client_group(policy),
         )
+
+    def _to_target(self, choice: Choice[ServicePool]) -> RouteTarget:
+        if datacenter := choice.of.target.datacenter:
+            return RouteTarget(without_reported(choice.instances), datacenter, choice.of.weight)
+        pool = self._suspects.apply(choice.instances, are_healthy=choice.are_healthy)
+        return RouteTarget(pool, self._datacenter, choice.of.weight)
 
     # -- clients --------------------------------------------------------------------------------
 

@@ -4,7 +4,6 @@ from collections.abc import Callable, Collection
 
 from dnsserver.instances import CacheValidity
 from dnsserver.pool import ServicePool
-from dnsserver.suspects import without_nodes
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 
@@ -23,16 +22,18 @@ class SuspectFilter:
         self._results: dict[ServicePool, tuple[CacheValidity, ServicePool]] = {}
         view.suspects.listen(self._on_change)
 
-    def apply(self, pool: ServicePool) -> ServicePool:
-        """Return `pool`, which must be local, without the instances on suspected nodes.
+    def apply(self, pool: ServicePool, *, are_healthy: bool = True) -> ServicePool:
+        """Return `pool`, which must be local, without the instances that `Suspects` omits.
 
-        The pool is returned unchanged if more than half of its instances are suspected.
+        `are_healthy` must be the same in all calls for one pool.
         """
         if not self.names:
             return pool
         stamp, result = self._results.get(pool, (None, pool))
         if stamp is not pool.stamp:
-            result = without_nodes(pool, self.names)
+            nodes = [one.node.name for one in pool.instances()]
+            omitted = self._view.suspects.nodes_to_omit(nodes, are_healthy=are_healthy)
+            result = pool.without(pool.keys_on(omitted)) if omitted else pool
             if pool.is_reused:
                 self._results[pool] = pool.stamp, result
         return result

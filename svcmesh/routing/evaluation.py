@@ -107,6 +107,8 @@ class Choice(Struct, Generic[Local], frozen=True):
     """A `ServicePool` if the target is in another datacenter."""
     scope: Scope | None = None
     """The node, zone or region that `Prefer` has narrowed the target to."""
+    are_healthy: bool = True
+    """False if the instances were chosen only because the policy fails open."""
 
 
 class Decision(Struct, Generic[Local], frozen=True):
@@ -172,7 +174,7 @@ def evaluate(
         found = _look_up(source, local, includes_failing=True)
         if found is None:
             return None
-        if failing := _with_instances(found):
+        if failing := [replace(one, are_healthy=False) for one in _with_instances(found)]:
             return decide(Step.FAIL_OPEN, stage, failing)
     for stage, found in reached:
         stale: list[Choice[Local]] = [
@@ -288,5 +290,5 @@ def _narrow(
         if near is None:
             return None
         if len(near) >= (1 if level is Level.NODE else policy.min_healthy):
-            return Choice(choice.of, near, scope)
+            return replace(choice, instances=near, scope=scope)
     return choice

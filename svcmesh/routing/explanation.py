@@ -1,11 +1,11 @@
 """Explains which instances DNS returns for a service name, and why it omits an instance.
 
 `why`, `resolve` and the web UI all show these verdicts. They come from the functions that DNS
-itself calls: `evaluate` chooses the instances, `may_omit` decides on suspected nodes, and
+itself calls: `evaluate` chooses the instances, `Suspects` decides on suspected nodes, and
 `address_of` on record types. The reasons only describe those decisions.
 """
 
-from collections.abc import Callable, Container, Generator, Sequence
+from collections.abc import Callable, Container, Generator, Mapping, Sequence
 from typing import Final
 
 from msgspec import Struct
@@ -34,6 +34,7 @@ from svcmesh.routing.selectors import Selector
 from svcmesh.routing.status import policy_reason
 
 SUSPECTED: Final = "its node is suspected to have failed"
+UNREACHED: Final = "this agent is cut off from most other agents, and does not reach its node"
 
 
 class DnsRules(Struct, frozen=True):
@@ -41,8 +42,8 @@ class DnsRules(Struct, frozen=True):
 
     authorizer: Authorizer | None
     """The permissions of the agent's ACL token for DNS, or None if it cannot be resolved."""
-    suspects: Container[str] = ()
-    """The names of the suspected nodes whose instances DNS omits."""
+    omits_suspects: bool = False
+    """Whether DNS omits the instances on suspected and silent nodes."""
     follows_policies: bool = True
     credential: str = DNS_CREDENTIAL
     """Names the token of `authorizer` in reasons. A prepared query can have its own token."""
@@ -141,7 +142,9 @@ class DnsExplainer:
     ) -> Generator[None]:
         target = choice.of.target
         if not isinstance(choice.instances, ServicePool):
-            yield from self._add_local(found, choice.instances, target.name, type_)
+            yield from self._add_local(
+                found, choice.instances, target.name, type_, are_healthy=choice.are_healthy
+            )
             return
         pool = choice.instances
         yield from add_remote(
@@ -149,14 +152,26 @@ class DnsExplainer:
         )
 
     def _add_local(
-        self, found: Explanation, rows: Rows, target: str, type_: int | None
+        self,
+        found: Explanation,
+        rows: Rows,
+        target: str,
+        type_: int | None,
+        *,
+        are_healthy: bool = True,
     ) -> Generator[None]:
         """Add the verdicts on the instances that one target, or a plain name, has selected."""
         instances = []
         for row in rows:
             instances.append(weighted_answer(row, node_answer(row.node), self._router.weight(row)))
             yield
-        reasons = yield from _omissions(found, instances, type_, self._rules.suspects)
+        suspects = self._view.suspects
+        nodes = [one.node.name for one in instances] if self._rules.omits_suspects else []
+        omitted_nodes = {
+            name: SUSPECTED if name in suspects.names else UNREACHED
+            for name in suspects.nodes_to_omit(nodes, are_healthy=are_healthy)
+        }
+        reasons = yield from _omissions(found, instances, type_, omitted_nodes)
         for row, reason in zip(rows, reasons, strict=True):
             found.local[row] = Verdict(not reason, target, other=reason)
             yield
@@ -200,7 +215,9 @@ def add_remote(
     suspects: Container[str] = (),
 ) -> Generator[None]:
     """Add the verdicts on the instances that another datacenter has returned."""
-    reasons = yield from _omissions(found, instances, type_, suspects)
+    suspected = [one.node.name for one in instances if one.node.name in suspects]
+    omitted = suspected if may_omit(len(suspected), len(instances)) else []
+    reasons = yield from _omissions(found, instances, type_, dict.fromkeys(omitted, SUSPECTED))
     for one, reason in zip(instances, reasons, strict=True):
         found.remote.append((datacenter, one, Verdict(not reason, target, other=reason)))
         yield
@@ -214,33 +231,35 @@ def _omissions(
     found: Explanation,
     instances: Sequence[ServiceAnswer],
     type_: int | None,
-    suspects: Container[str],
+    omitted_nodes: Mapping[str, str],
 ) -> Generator[None, None, list[str]]:
-    """Return, for each selected instance of one target, why responses still omit it, or ""."""
-    has_ip, suspected_count = False, 0
+    """Return, for each selected instance of one target, why responses still omit it, or "".
+
+    `omitted_nodes` has the reason for each node that is omitted as suspected or silent.
+    """
+    has_ip = False
     for one in instances:
         has_ip = has_ip or has_ip_address(one)
-        suspected_count += one.node.name in suspects
         yield
     reasons: list[str] = []
     for one in instances:
         reasons.append(address_reason(one, type_, others_have_ip=has_ip))
         yield
 
-    def omit(reason: str, applies: Callable[[ServiceAnswer], bool]) -> Generator[None]:
-        """Omit the remaining instances that `applies` accepts, unless that would leave none."""
-        omitted, is_any_left = [], False
+    def omit(reason_for: Callable[[ServiceAnswer], str]) -> Generator[None]:
+        """Omit the remaining instances that have a reason, unless that would leave none."""
+        omitted, is_any_left = {}, False
         for position, one in enumerate(instances):
-            if not reasons[position] and applies(one):
-                omitted.append(position)
+            if not reasons[position] and (reason := reason_for(one)):
+                omitted[position] = reason
             else:
                 is_any_left = is_any_left or not reasons[position]
             yield
         for position in omitted if is_any_left else ():
-            reasons[position] = reason
+            reasons[position] = omitted[position]
 
-    if suspected_count and may_omit(suspected_count, len(instances)):
-        yield from omit(SUSPECTED, lambda one: one.node.name in suspects)
+    if omitted_nodes:
+        yield from omit(lambda one: omitted_nodes.get(one.node.name, ""))
     if type_ is not None and found.routed is not None and found.routed.policy.is_weighted:
-        yield from omit("its own weight is 0", lambda one: not one.weight)
+        yield from omit(lambda one: "" if one.weight else "its own weight is 0")
     return reasons

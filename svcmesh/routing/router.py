@@ -98,7 +98,8 @@ class Router:
         """Return the instances of a chosen target that should receive new traffic."""
         if isinstance(choice.instances, ServicePool):
             return without_reported(choice.instances)
-        return self._view.suspects.omit_from(choice.instances, has_endpoint)
+        suspects = self._view.suspects
+        return suspects.omit_from(choice.instances, has_endpoint, are_healthy=choice.are_healthy)
 
     def weight(self, row: ServiceRow) -> int:
         """Return the weight of a chosen instance within its target."""

@@ -39,10 +39,9 @@ def _explainer(call: Call, rules: DnsRules) -> DnsExplainer:
 def _dns_rules(call: Call, *, follows_policies: bool) -> DnsRules:
     components = call.components
     is_own_catalog = not uses_consul_catalog(call)
-    omits_suspects = is_own_catalog and components.config.dns.omit_suspected_nodes
     return DnsRules(
         _dns_authorizer(call),
-        components.view.suspects.names if omits_suspects else (),
+        omits_suspects=is_own_catalog and components.config.dns.omit_suspected_nodes,
         follows_policies=follows_policies and is_own_catalog,
     )
 

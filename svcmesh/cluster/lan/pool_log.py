@@ -1,4 +1,4 @@
-"""Logs gossip events for operators: membership changes, name conflicts and local stalls."""
+"""Logs gossip events for operators: membership changes, name conflicts, stalls and partitions."""
 
 from logging import Logger
 from typing import Final
@@ -13,7 +13,7 @@ from gossip.serf.events import (
     MemberUpdated,
     PeerFound,
 )
-from gossip.swim.effects import NameConflict, StallNoticed
+from gossip.swim.effects import NameConflict, ReachChanged, StallNoticed
 from gossip.types import Address
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.cluster.lan.suspicion_text import verdict
@@ -43,6 +43,7 @@ class PoolLog:
             RepeatSuppressor(STALL_LOG_S),
         )
         self._too_old = RepeatSuppressor(TOO_OLD_LOG_S)
+        self._is_cut_off = False
 
     def note(self, event: Event, pool: GossipPool, *, now: float) -> None:
         """Log `event` if it matters to operators. May be called while `pool` is starting."""
@@ -64,6 +65,8 @@ class PoolLog:
                 )
             case NameConflict():
                 self._log_conflict(event, now=now)
+            case ReachChanged():
+                self._log_reach(event)
             case StallNoticed(stalled_s) if self._stalls.is_due(now=now):
                 self._logger.warning(
                     "this process did not run for %.2f s: no member is suspected because of the "
@@ -77,6 +80,18 @@ class PoolLog:
     def _log_member(self, what: str, member: Member, more: str = "") -> None:
         host = member.address.host
         self._logger.info("%s %s: %s %s%s", self._role, what, member.name, host, more)
+
+    def _log_reach(self, reach: ReachChanged) -> None:
+        if not reach.silent:
+            self._logger.info("lookups no longer prefer the hosts that this agent had reached")
+        elif not self._is_cut_off:
+            self._logger.warning(
+                "this agent is cut off from most other agents, so lookups prefer the instances on "
+                "the hosts that it reaches: reached=%d silent=%d",
+                len(reach.reached) - 1,
+                len(reach.silent),
+            )
+        self._is_cut_off = bool(reach.silent)
 
     def _check_release(self, member: Member, *, now: float) -> None:
         version = member.tags.get("svcmesh", "")

@@ -46,12 +46,17 @@ async def test_every_name_of_a_service_follows_each_change(
     def allow(permissions: str) -> None:
         world.reconfigure(authorizer=Authorizer(rules(permissions)))
 
+    def set_silent(*names: str) -> None:
+        world.view.suspects.set_reach(silent=frozenset(names), reached=frozenset(["n1"]))
+
     for change, expected in [
         (lambda: None, "NXDOMAIN"),
         (lambda: world.add(A, "Blue", name="Web"), A),
         (lambda: world.add(B, "Blue", name="Web", node=2), f"{A} {B}"),
         (lambda: world.view.suspects.update("n2", is_suspected=True), A),
         (lambda: world.view.suspects.update("n2", is_suspected=False), f"{A} {B}"),
+        (lambda: set_silent("n2"), A),
+        (set_silent, f"{A} {B}"),
         (lambda: allow("service:r:* node:r:n2"), B),
         (lambda: allow("service:r:* node:r:*"), f"{A} {B}"),
         (lambda: world.view.apply(NodeUnbound("n2")), A),

@@ -1,0 +1,42 @@
+"""docs/discovery/failures.md: "The small side of a partition"."""
+
+from svcmesh.routing.explanation import UNREACHED
+
+
+def ports(entries):
+    return sorted(entry["Service"]["Port"] for entry in entries)
+
+
+def test_cut_off_client_prefers_its_own_instance_in_every_lookup(cluster):
+    s1, c1, c2, c3 = cluster.start("s1 c1 c2 c3")
+    for port, node in enumerate((c1, c2, c3), 81):
+        node.register("web", port)
+        check = {"TTL": "1h", "Status": "critical"}
+        node.register("failing", port, Check=check)
+    c2.register("db", 82)
+    s1.post("query", {"Name": "any", "Service": {"Service": "web"}})
+    s1.put("routing/alias", {"Targets": [{"Name": "web"}], "MinHealthy": 3, "Failover": ["db"]})
+    s1.put("routing/failing", {"FailOpen": True})
+    cluster.advance(3)
+
+    def assert_all_return(expected):
+        for name in "web.service", "any.query", "alias.service":
+            assert c1.dns(name) == ("NOERROR", expected), name
+        for name in "web", "alias":
+            assert ports(c1.get(f"health/service/{name}?routed")) == expected, name
+        assert ports(c1.get("query/any/execute")["Nodes"]) == expected
+        assert ports(c1.get("health/service/web?passing")) == [81, 82, 83]
+        assert c1.dns("db.service") == ("NOERROR", [82])
+        assert c1.dns("failing.service") == ("NOERROR", [81, 82, 83])
+        assert ports(c1.get("health/service/failing?routed")) == [81, 82, 83]
+        for name, omitted in ("web", 3 - len(expected)), ("failing", 0):
+            explained = c1.get(f"agent/why/dns/{name}?suspected")["Instances"]
+            assert [one["Reasons"] for one in explained] == [[UNREACHED]] * omitted
+
+    assert_all_return([81, 82, 83])
+    cluster.isolate(c1)
+    cluster.wait_until(lambda: c1.dns("web.service").values == [81], within_s=8)
+    assert_all_return([81])
+    cluster.heal()
+    cluster.advance(1)
+    assert_all_return([81, 82, 83])
