@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 
 from svcmesh import __version__
+from svcmesh.cluster.lan.tags import OLDEST_SUPPORTED_RELEASE
+from tests.interop.releases import SUPPORTED_RELEASES
 
 ROOT = Path(__file__).parents[1]
 DIRECTORIES = (
@@ -77,6 +79,13 @@ def test_changelog_has_no_duplicates_and_starts_with_this_version() -> None:
     headings = re.findall(r"^## (\S+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
     assert headings[0] in ("Unreleased", __version__)
     assert __version__ not in headings[1:]
+
+
+def test_changelog_names_the_commit_of_each_earlier_release() -> None:
+    _, *headings = re.findall(r"^## (.+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    commits = [re.fullmatch(r"[\d.]+ \([\d-]+, commit `(\w+)`\)", one)[1] for one in headings]
+    assert commits[:2] == [*reversed(SUPPORTED_RELEASES)]
+    assert headings[1].startswith(OLDEST_SUPPORTED_RELEASE)
 
 
 def test_files_of_the_tour_of_the_core_exist() -> None:

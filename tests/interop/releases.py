@@ -1,6 +1,7 @@
 """Extract earlier svcmesh releases from Git history, to run them alongside this one."""
 
 import fcntl
+import os
 import subprocess
 import sys
 import tempfile
@@ -17,6 +18,10 @@ RELEASE_1_0_0 = "4f6073a2"
 RELEASE_1_1_0 = "5882dba9"
 PREVIOUS_RELEASE = "e19e78f9"
 """The commit of the latest release, which the mixed-version and upgrade tests run."""
+SUPPORTED_RELEASES = ("e7f207e3", PREVIOUS_RELEASE)
+"""The last two releases. A cluster may skip one, so this code must work beside both."""
+UPGRADED_RELEASE = os.environ.get("SVCMESH_UPGRADE_FROM", PREVIOUS_RELEASE)
+"""The commit whose Debian package the upgrades under systemd start from."""
 
 
 def earlier_release(commit: str, folder: Path) -> Path:

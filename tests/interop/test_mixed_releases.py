@@ -1,4 +1,4 @@
-"""Agents of this code and of the previous release work together in both directions."""
+"""Agents of this code and of the last two releases work together in both directions."""
 
 import base64
 import json
@@ -13,7 +13,7 @@ import pytest
 from dnslib import DNSRecord
 
 from tests.interop.processes import PATIENCE_S, Svcmesh, fetch, killed_on_exit, running, wait_until
-from tests.interop.releases import PREVIOUS_RELEASE, RELEASE_1_0_0, earlier_release
+from tests.interop.releases import RELEASE_1_0_0, SUPPORTED_RELEASES, earlier_release
 
 pytestmark = pytest.mark.interop
 
@@ -30,6 +30,12 @@ node_prefix "" { policy = "read" }
 service "web" { policy = "write" }
 """
 LEADER = "127.0.48.1"
+
+
+@pytest.fixture(params=SUPPORTED_RELEASES)
+def old(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    """The source tree of an earlier release."""
+    return earlier_release(request.param, tmp_path)
 
 
 def make_forwarded_requests(agent: Svcmesh, other: Svcmesh) -> None:
@@ -118,9 +124,9 @@ def wait_for_two_servers(agents: list[Svcmesh]) -> None:
 
 
 @pytest.mark.parametrize("is_leader_old", [True, False])
-def test_old_and_new_agents_forward_to_each_other(tmp_path: Path, is_leader_old: bool) -> None:
-    old = earlier_release(PREVIOUS_RELEASE, tmp_path)
-
+def test_old_and_new_agents_forward_to_each_other(
+    tmp_path: Path, old: Path, is_leader_old: bool
+) -> None:
     def start(name: str, number: int, is_old: bool, *flags: str) -> Svcmesh:
         common = ("-hcl", SETTINGS, "-retry-join", LEADER, "-retry-interval", "1s")
         code = {"tree": old} if is_old else {"program": "tests.interop.stalled_sync"}
@@ -157,9 +163,8 @@ def test_old_and_new_agents_forward_to_each_other(tmp_path: Path, is_leader_old:
 
 @pytest.mark.parametrize("is_server_old", [True, False])
 def test_old_and_new_agents_share_instances_and_a_new_one_is_the_youngest(
-    tmp_path: Path, is_server_old: bool
+    tmp_path: Path, old: Path, is_server_old: bool
 ) -> None:
-    old = earlier_release(PREVIOUS_RELEASE, tmp_path)
     flags = ("-server", "-bootstrap-expect=1")
     server = Svcmesh("s1", LEADER, tmp_path, *flags, tree=old if is_server_old else None)
     join = (f"-retry-join={LEADER}", "-retry-interval=1s")
@@ -189,8 +194,9 @@ def test_old_and_new_agents_share_instances_and_a_new_one_is_the_youngest(
             assert "Traceback" not in agent.output()
 
 
-def test_old_and_new_agents_tell_each_others_planned_removals_from_failures(tmp_path: Path) -> None:
-    old = earlier_release(PREVIOUS_RELEASE, tmp_path)
+def test_old_and_new_agents_tell_each_others_planned_removals_from_failures(
+    tmp_path: Path, old: Path
+) -> None:
     flags = ("-server", "-bootstrap-expect=2", f"-retry-join={LEADER}", "-retry-interval=1s")
     agents = [
         Svcmesh("old", LEADER, tmp_path, *flags, tree=old),
@@ -233,9 +239,7 @@ def test_old_and_new_agents_tell_each_others_planned_removals_from_failures(tmp_
         assert "_service_crash" not in str(agents[1].http("/v1/agent/history"))
 
 
-def test_old_and_new_datacenters_write_to_each_other(tmp_path: Path) -> None:
-    old = earlier_release(PREVIOUS_RELEASE, tmp_path)
-
+def test_old_and_new_datacenters_write_to_each_other(tmp_path: Path, old: Path) -> None:
     def start(name: str, number: int, tree: Path | None, *flags: str) -> Svcmesh:
         retry = ("-retry-interval=1s", "-retry-interval-wan=1s")
         return Svcmesh(name, f"127.0.48.{number}", tmp_path, *retry, *flags, tree=tree)
@@ -264,6 +268,38 @@ def test_old_and_new_datacenters_write_to_each_other(tmp_path: Path) -> None:
                 assert len(agent.http("/v1/agent/datacenters")) == 2
 
 
+@pytest.mark.parametrize("is_server_old", [True, False])
+def test_remote_name_empties_and_recovers_through_an_agent_of_another_release(
+    tmp_path: Path, old: Path, is_server_old: bool
+) -> None:
+    server_tree, client_tree = (old, None) if is_server_old else (None, old)
+    flags = ("-server", "-bootstrap-expect=1", "-retry-interval-wan=1s")
+    s1 = Svcmesh("s1", LEADER, tmp_path, *flags, tree=server_tree)
+    join = (f"-retry-join={LEADER}", "-retry-interval=1s")
+    client = Svcmesh("c1", "127.0.48.2", tmp_path, *join, tree=client_tree)
+    join_wan = ("-datacenter=dc2", f"-retry-join-wan={LEADER}")
+    remote = Svcmesh("t1", "127.0.48.3", tmp_path, *flags, *join_wan, tree=client_tree)
+
+    def counts() -> list[int]:
+        names = ("db.service.dc2.consul", "db.service.consul")
+        responses = (
+            DNSRecord.question(one).send(client.address, 8600, timeout=10) for one in names
+        )
+        return [len(DNSRecord.parse(response).rr) for response in responses]
+
+    with running(s1, client, remote):
+        client.wait_until_synced()
+        wait_until(lambda: len(client.http("/v1/catalog/datacenters")) == 2, what=client.output)
+        client.http("/v1/routing/db", method="PUT", body={"NearestN": 1})
+        for _ in range(2):
+            remote.register(Name="db", Port=5432)
+            wait_until(lambda: counts() == [1, 1], what=client.output)
+            remote.http("/v1/agent/service/deregister/db", method="PUT")
+            wait_until(lambda: counts() == [0, 0], what=client.output)
+        for agent in s1, client, remote:
+            assert "Traceback" not in agent.output()
+
+
 def test_log_and_doctor_name_members_that_are_too_old(tmp_path: Path) -> None:
     old = earlier_release(RELEASE_1_0_0, tmp_path)
     server = ("-server", "-bootstrap-expect=1")
@@ -289,8 +325,7 @@ def test_log_and_doctor_name_members_that_are_too_old(tmp_path: Path) -> None:
             far.http("/v1/kv/key")
 
 
-def test_upgraded_client_keeps_two_old_clusters_apart(tmp_path: Path) -> None:
-    old = earlier_release(PREVIOUS_RELEASE, tmp_path)
+def test_upgraded_client_keeps_two_old_clusters_apart(tmp_path: Path, old: Path) -> None:
     staging, production = (
         Svcmesh(name, f"127.0.48.{number}", tmp_path, "-server", "-bootstrap-expect=1", tree=old)
         for name, number in (("staging", 1), ("production", 2))
@@ -325,7 +360,7 @@ def test_upgraded_client_keeps_two_old_clusters_apart(tmp_path: Path) -> None:
                 assert b"unrelated" in response.read()
             client.interrupt()
         client.log.unlink()
-        # The previous release reads the files that name the cluster and the node IDs.
+        # The earlier release reads the files that name the cluster and the node IDs.
         with running(start_client(production, old)) as client:
             wait_for_db(client, production)
             assert "external records on disk: 1" in client.output()
@@ -343,9 +378,8 @@ def test_upgraded_client_keeps_two_old_clusters_apart(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("is_newcomer_old", [True, False])
 def test_old_and_new_agents_converge_after_a_host_has_vanished(
-    tmp_path: Path, is_newcomer_old: bool
+    tmp_path: Path, old: Path, is_newcomer_old: bool
 ) -> None:
-    old = earlier_release(PREVIOUS_RELEASE, tmp_path)
     page = "x" * 2000
 
     def start(name: str, number: int, is_old: bool) -> Svcmesh:

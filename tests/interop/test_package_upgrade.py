@@ -21,7 +21,7 @@ from dnslib import EDNS0, RCODE, DNSRecord
 from svcmesh import __version__
 from tests.interop.packaged_cluster import CLIENTS, SERVERS, Host, packaged_cluster
 from tests.interop.processes import wait_until
-from tests.interop.releases import PREVIOUS_RELEASE, debian_package
+from tests.interop.releases import UPGRADED_RELEASE, debian_package
 
 pytestmark = pytest.mark.slow
 
@@ -148,7 +148,7 @@ def test_rolling_package_upgrade_loses_no_write_and_fails_no_dns_query(
 ) -> None:
     packages = cache.mkdir("debian-packages")
     with ThreadPoolExecutor() as pool:
-        old, new = pool.map(debian_package, [PREVIOUS_RELEASE, "HEAD"], [packages] * 2)
+        old, new = pool.map(debian_package, [UPGRADED_RELEASE, "HEAD"], [packages] * 2)
     versions = [package.name.split("_")[1] for package in (old, new)]
     subprocess.run(["dpkg", "--compare-versions", versions[0], "lt", versions[1]], check=True)
 

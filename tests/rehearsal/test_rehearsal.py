@@ -16,7 +16,7 @@ from svcmesh import __version__
 from tests.interop.manual import block, quoted
 from tests.interop.packaged_cluster import Host
 from tests.interop.processes import require_program, wait_until
-from tests.interop.releases import PREVIOUS_RELEASE, debian_package
+from tests.interop.releases import UPGRADED_RELEASE, debian_package
 from tests.interop.test_package_upgrade import repeating
 from tests.rehearsal.site import HASTE, WITHIN_S, Site, secret_in, write
 
@@ -41,7 +41,7 @@ def site(
     starts_old = any(item.name == upgrade for item in request.session.items)
     # Build both now, because the site's network namespace cannot reach the package index.
     current = debian_package("HEAD", packages)
-    package = debian_package(PREVIOUS_RELEASE, packages) if starts_old else current
+    package = debian_package(UPGRADED_RELEASE, packages) if starts_old else current
     with ExitStack() as stack:
         site = Site(stack, tmp_path_factory.mktemp("site"), package, packages)
         stack.enter_context(repeating([site.request]))
