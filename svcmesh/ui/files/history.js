@@ -176,11 +176,11 @@ function rows(context, found) {
     [
       "Downtime",
       list(found.Out, (one) => [
+        one.IsNode ? "" : one.Instances > 1 ? `${one.Instances} instances of ` : "an instance of ",
         one.IsNode ? node(one.Name) : service(one.Name),
-        one.Instances > 1 ? " up to" : "",
-        ` ${span(one.Seconds * 1000, Math.round)}`,
-        one.Instances > 1 ? ` on ${one.Instances} instances` : "",
-        one.IsOut ? h("strong", { class: "critical" }, ", ongoing") : "",
+        one.Instances > 1 ? " for up to " : " for ",
+        span(one.Seconds * 1000, Math.round),
+        one.IsOut ? h("strong", { class: "critical" }, " (ongoing)") : "",
       ]),
     ],
   ];
