@@ -27,6 +27,7 @@ from svcmesh.net.http_response import InvalidResponseError
 
 from .errors import ApiError, CommandError, NoAgentError
 from .flags import HTTP_OPTIONS, NO_PARTITIONS, Flag, FlagGroup
+from .hosts import is_loopback
 from .http_connection import CHUNK_BYTES, Connection, Response
 from .output import echo
 from .response_schemas import Shape, fits, shape_of
@@ -337,7 +338,8 @@ class Client:
             if isinstance(error, ConnectionRefusedError | FileNotFoundError):
                 access = self._access
                 address = access.socket_path or join_host_port(access.host, access.port)
-                failure = NoAgentError(str(failure), address)
+                is_local = bool(access.socket_path) or is_loopback(access.host)
+                failure = NoAgentError(str(failure), address, is_local=is_local)
             raise failure from error
 
     def _connection(self, timeout_s: float) -> Connection:

@@ -26,14 +26,23 @@ class ApiError(Exception):
 class NoAgentError(ApiError):
     """No process listens at the agent's address."""
 
-    def __init__(self, text: str, address: str) -> None:
+    def __init__(self, text: str, address: str, *, is_local: bool) -> None:
+        """`is_local` says that `address` is a loopback address or a Unix socket."""
         super().__init__(text)
         service = ", or see `systemctl status svcmesh`" if sys.platform == "linux" else ""
-        self.advice = (
-            f"No agent is listening at {address}. Is the agent running?\n"
-            f"Start it with `svcmesh agent -dev`{service}.\n"
-            "To use an agent at another address, pass -http-addr or set CONSUL_HTTP_ADDR."
-        )
+        if is_local:
+            self.advice = (
+                f"No agent is listening at {address}. Is the agent running?\n"
+                f"Start it with `svcmesh agent -dev`{service}.\n"
+                "To use an agent at another address, pass -http-addr or set CONSUL_HTTP_ADDR."
+            )
+        else:
+            self.advice = (
+                f"No agent is listening at {address}. An agent's API listens only at its "
+                "client_addr,\nby default 127.0.0.1, on port 8500. Run the command on that host, "
+                "or check that its agent\nis running. Enable ACLs before you open the API to other "
+                "hosts."
+            )
 
 
 def advice_for(error: BaseException | None) -> str:

@@ -99,3 +99,12 @@ def test_join_tells_a_terminal_if_the_agent_is_still_alone(run, api, monkeypatch
     result = run("join", "b")
     assert result.status == 0
     assert ("Successfully" in result.out, "only member" in result.err) == (count > 1, count == 1)
+
+
+@pytest.mark.parametrize(("other", "warns"), [("10.0.0.2", True), ("127.0.0.2", False)])
+def test_join_warns_if_other_hosts_cannot_reach_a_member(run, api, monkeypatch, other, warns):
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    member = {"Name": "a", "Addr": "127.0.0.1", "Port": 1, "Status": 1, "Tags": {}}
+    api.answer("/v1/agent/join/b", "")
+    api.answer("/v1/agent/members", [member, member | {"Addr": other}])
+    assert ("loopback address" in run("join", "b").err) is warns

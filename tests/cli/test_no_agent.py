@@ -1,7 +1,7 @@
 """Tests for what commands say when no agent is running."""
 
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -83,3 +83,12 @@ def test_connection_refused_to_the_agent_itself_gets_no_advice(run: Run, api: St
     result = run("join", "a")
     assert "connection refused" in result.err
     assert "No agent" not in result.err
+
+
+def test_refusal_by_another_host_names_client_addr(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cli.client.Connection.open", Mock(side_effect=ConnectionRefusedError))
+    error = run("members", "-http-addr=192.0.2.1:8500").err
+    assert "client_addr" in error
+    assert "agent -dev" not in error
