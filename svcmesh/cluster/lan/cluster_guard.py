@@ -171,7 +171,8 @@ class ClusterGuard:
             f"refused to merge with cluster {refused}, which has a server at {address}, because "
             f"this agent belongs to the unrelated cluster {own}. Remove the other cluster's "
             "addresses from retry_join. To move this host there instead, run svcmesh leave, empty "
-            "its data_dir, and list only that cluster in retry_join."
+            "its data_dir, and list only that cluster in retry_join. Each server that starts "
+            "alone with bootstrap_expect = 1 creates a cluster of its own."
         )
         self._refusals[refused] = text, now, address
         if self._log_limit.is_due(refused, now=now):

@@ -190,6 +190,8 @@ def _advice(
     if all(server.presence is ServerLiveness.ALIVE for server in servers):
         return AWAIT_ELECTION
     start = f"Restart {redact_nodes(failed, result_filter)}. " if failed else ""
+    if len(servers) == 1:
+        return f"{start}If the only server's disk is lost, restore a backup on a new server."
     return (
         f"A quorum (majority) of servers is required. {start}"
         "If their disks are lost, run svcmesh operator raft recover on a surviving server."

@@ -47,7 +47,8 @@ BOOTSTRAP_EXPECT_UNSET: Final = (
 )
 NO_OTHER_SERVER: Final = (
     "{name} has found no other server, and no server has bootstrap_expect. To add it to a cluster, "
-    "check its retry_join and its log. Only the servers of a new cluster need bootstrap_expect"
+    "check its retry_join and its log. To start a new cluster, restart each of its servers with "
+    "-bootstrap-expect set to their number"
 )
 TOO_FEW_SERVERS: Final = (
     "the Raft cluster is not bootstrapped: it needs {expects} servers with bootstrap_expect = "

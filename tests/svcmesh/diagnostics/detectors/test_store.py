@@ -87,6 +87,7 @@ def test_recovery_is_suggested_only_if_a_server_has_failed() -> None:
     failed = KnownServer("b", "n2", ("10.0.0.2", 8300), 3, ServerLiveness.FAILED)
     assert "elect a leader in seconds" in messages(StoreFacts(SERVERS))[0]
     assert "Restart n2. If their disks are lost" in messages(StoreFacts([*SERVERS, failed]))[0]
+    assert messages(StoreFacts([failed]))[0].endswith("restore a backup on a new server.")
 
 
 def test_unreadable_server_name_is_hidden() -> None:
