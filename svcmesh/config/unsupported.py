@@ -178,7 +178,7 @@ UNSUPPORTED: Final = (
     *_rejected("non-voting servers are not supported", "remove it, or run a client agent",
                "non_voting_server", "read_replica", flags="non-voting-server read-replica",
                bools="non-voting-server read-replica"),
-    *_rejected("per-agent timeouts are not supported", "set reconnect_timeout",
+    *_rejected("per-agent timeouts are not supported", "set reconnect_timeout on every agent",
                "advertise_reconnect_timeout"),
     *_ignored("the node ID is never derived from the host; it is random, unless node_id is set",
               "disable_host_node_id", flags="disable-host-node-id", bools="disable-host-node-id"),
