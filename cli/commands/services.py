@@ -3,6 +3,7 @@
 import os
 import re
 import sys
+from pathlib import Path
 from typing import Final
 
 from svcmesh.errors import ConfigError
@@ -60,7 +61,9 @@ def register(
     if not args and not name:
         raise CommandError("Service registration requires at least one argument or flags.")
     if args and any((address, id, kind, meta, name, port, socket, tag, tagged_address)):
-        raise CommandError("Service registration requires arguments or -id, not both.")
+        is_name = not name and args[0] != "-" and not Path(args[0]).suffix
+        hint = f" If {args[0]} is the service's name, pass -name={args[0]}." if is_name else ""
+        raise CommandError(f"Service registration requires arguments or -id, not both.{hint}")
     if socket and (address or port):
         raise CommandError("-socket cannot be combined with -address or -port")
     require_local_datacenter(client)

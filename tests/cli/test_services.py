@@ -118,6 +118,11 @@ def test_deregistering_an_unknown_id_says_so_and_suggests_instances(
             "Service registration requires arguments or -id, not both.",
         ),
         (
+            ("register", "-port=5", "web"),
+            "Service registration requires arguments or -id, not both. If web is the service's "
+            "name, pass -name=web.",
+        ),
+        (
             ("register", "nofile.json"),
             "Error: config: Open failed on nofile.json. "
             "open nofile.json: no such file or directory",
