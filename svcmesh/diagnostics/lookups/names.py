@@ -47,6 +47,8 @@ from svcmesh.routing.selectors import Selector
 INSTANCES_EXAMINED: Final = 256
 """A service counts as down if this many of its instances include no passing one."""
 QUERY_SUFFIX: Final = ".query"
+_GRPC_CONFIG: Final = b"_grpc_config"
+"""With each lookup, gRPC clients also ask for optional settings under this label."""
 _EXECUTE: Final = "/execute"
 _QUERY_ID: Final = re.compile(r"([0-9a-f]{8})(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
@@ -264,6 +266,8 @@ class LookupNames:
 
     def _parse_dns(self, name: bytes) -> Name | None:
         end = 1 + name[0]
+        if name[1:end] == _GRPC_CONFIG:
+            return None
         if name[end:] in self.service_suffixes:
             return ServiceName(label_text(name[1:end]), None, None)
         labels = split_labels(name)

@@ -40,6 +40,7 @@ async def test_all_spellings_of_a_dns_name_share_a_row(cluster: Cluster) -> None
 async def test_dns_names_that_are_not_services_are_ignored(cluster: Cluster) -> None:
     for name in ("n1.node", "0a000001.addr.dc1", "service", "_tcp.service", "part.query", "ns"):
         cluster.server.dns(name)
+    cluster.server.dns("_grpc_config.web.service")
     assert await counts(cluster) == {}
 
 
