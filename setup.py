@@ -40,6 +40,8 @@ class Sdist(sdist):
 setup(
     packages=[
         *find_packages(include=["gossip*", "dnsserver*", "svcmesh", "svcmesh.*"]),
+        # These have only data files.
+        *("svcmesh.simulate.scenarios", "svcmesh.ui.files"),
         # `cli` is installed under a name that cannot collide with a project's own module.
         *(f"svcmesh_{name}" for name in find_packages(include=["cli", "cli.*"])),
     ],
