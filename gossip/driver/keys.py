@@ -95,7 +95,13 @@ class KeyManager:
         self._keyring, self._save, self._send_query = keyring, save, send_query
         self._lock = asyncio.Lock()
 
-    async def change(self, operation: KeyOperation, key: bytes, relay_factor: int) -> KeyReport:
+    async def change(
+        self,
+        operation: KeyOperation,
+        key: bytes,
+        relay_factor: int,
+        on_send: Callable[[], None] = lambda: None,
+    ) -> KeyReport:
         """Run a keyring operation on all members, until all respond or the query times out.
 
         `USE` is not sent if a member lacks the key, nor `REMOVE` if a member encrypts with it.
@@ -111,6 +117,7 @@ class KeyManager:
             if cut_off:
                 listed.failures |= cut_off
                 return listed
+        on_send()
         return await self._collect(operation, key, options)
 
     async def apply(self, operation: KeyOperation, key: bytes) -> KeyResponse:

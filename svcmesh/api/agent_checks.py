@@ -16,6 +16,7 @@ from svcmesh.api.components import Call, Handler
 from svcmesh.catalog.records import CheckRecord, HealthStatus
 from svcmesh.errors import UnknownServiceError
 from svcmesh.lib.loop.time_slicing import collect
+from svcmesh.lib.loop.write_steps import WriteSteps, must_finish
 from svcmesh.net.http.bodies import read_fields, read_json
 from svcmesh.net.http.lists import Rows
 from svcmesh.net.http.messages import ApiError, Response
@@ -37,13 +38,30 @@ class _Row(NamedTuple):
 def add_routes(endpoints: Endpoints) -> None:
     endpoints.add("GET", "/v1/agent/checks", checks, CATALOG, DcForwarding.LOCAL)
     endpoints.add("GET", "/v1/agent/check-results", check_results, AGENT_READ, DcForwarding.LOCAL)
-    endpoints.add("PUT", "/v1/agent/check/register", register, CATALOG, DcForwarding.LOCAL)
-    endpoints.add("PUT", "/v1/agent/check/deregister/", deregister, CATALOG, DcForwarding.LOCAL)
-    endpoints.add("PUT", "/v1/agent/check/update/", update, CATALOG, DcForwarding.LOCAL)
+    endpoints.add(
+        "PUT", "/v1/agent/check/register", register, CATALOG, DcForwarding.LOCAL, WriteSteps.SEVERAL
+    )
+    endpoints.add(
+        "PUT",
+        "/v1/agent/check/deregister/",
+        deregister,
+        CATALOG,
+        DcForwarding.LOCAL,
+        WriteSteps.SEVERAL,
+    )
+    endpoints.add(
+        "PUT", "/v1/agent/check/update/", update, CATALOG, DcForwarding.LOCAL, WriteSteps.SEVERAL
+    )
     passing, warning, critical = map(_reporter, HealthStatus)
-    endpoints.add("PUT", "/v1/agent/check/pass/", passing, CATALOG, DcForwarding.LOCAL)
-    endpoints.add("PUT", "/v1/agent/check/warn/", warning, CATALOG, DcForwarding.LOCAL)
-    endpoints.add("PUT", "/v1/agent/check/fail/", critical, CATALOG, DcForwarding.LOCAL)
+    endpoints.add(
+        "PUT", "/v1/agent/check/pass/", passing, CATALOG, DcForwarding.LOCAL, WriteSteps.SEVERAL
+    )
+    endpoints.add(
+        "PUT", "/v1/agent/check/warn/", warning, CATALOG, DcForwarding.LOCAL, WriteSteps.SEVERAL
+    )
+    endpoints.add(
+        "PUT", "/v1/agent/check/fail/", critical, CATALOG, DcForwarding.LOCAL, WriteSteps.SEVERAL
+    )
 
 
 async def checks(call: Call) -> Response:
@@ -97,7 +115,7 @@ async def register(call: Call) -> Response:
     """Register or replace a health check, and respond once it is persisted."""
     body = await read_json(call.request)
     definition = with_token(call, parse_check_definition(body, where="", strict=True))
-    call.request.must_finish = True
+    must_finish()
     try:
         require_check_write(call, definition.id, definition)
         await call.components.local.register_check(definition)
@@ -111,7 +129,7 @@ async def deregister(call: Call) -> Response:
     if not call.rest:
         raise ApiError(500, "CheckID missing")
     require_check_write(call, call.rest)
-    call.request.must_finish = True
+    must_finish()
     await call.components.local.deregister_check(call.rest)
     return await confirmed_response(call)
 
@@ -156,7 +174,7 @@ async def _report(call: Call, status: HealthStatus, output: str) -> Response:
         # Current clients register again if they find the first sentence, older ones the second.
         text = f'Unknown check ID "{check_id}". CheckID "{check_id}" does not have associated TTL'
         raise ApiError(404, text)
-    call.request.must_finish = True
+    must_finish()
     is_change = local.running.table[check_id].status is not status
     await local.report(check_id, status, output)
     return await confirmed_response(call) if is_change else empty_response()

@@ -11,6 +11,7 @@ from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.permissions import local_node_name
 from svcmesh.api.components import Call
 from svcmesh.config.settings.acl import CONFIG_FILE_TOKEN_UNUSED
+from svcmesh.lib.loop.write_steps import WriteSteps, must_finish
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response
@@ -30,7 +31,9 @@ _KINDS: Final = {
 
 
 def add_routes(endpoints: Endpoints) -> None:
-    endpoints.add("PUT", "/v1/agent/token/", put, Permission(_check), DcForwarding.LOCAL)
+    endpoints.add(
+        "PUT", "/v1/agent/token/", put, Permission(_check), DcForwarding.LOCAL, WriteSteps.SEVERAL
+    )
 
 
 def _check(call: Call) -> None:
@@ -52,6 +55,7 @@ async def put(call: Call) -> Response:
     fields = await read_fields(call.request)
     secret = fields.string("Token")
     fields.finish()
+    must_finish()
     await resolver.set_agent_token(kind, secret)
     if kind is TokenKind.CONFIG_FILE and secret and not resolver.asks_others:
         logger.info("the agent token %s %s", kind, CONFIG_FILE_TOKEN_UNUSED)

@@ -15,6 +15,7 @@ from svcmesh.api.common.store_reads import uuid_problem
 from svcmesh.api.components import Call
 from svcmesh.lib.files import STATE_FILE, read_limited
 from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.write_steps import must_finish
 from svcmesh.lib.text_decoding import decode_text
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.store.state.acl_component import AclComponent
@@ -51,6 +52,8 @@ async def bootstrap(call: Call) -> Response:
         policies=(GLOBAL_MANAGEMENT,),
         created_ns_utc=time.time_ns(),
     )
+    if reset_index:
+        must_finish()  # The reset file is deleted after the write.
     if not await store.service.write(AclBootstrap(encode_record(token), reset_index)):
         raise ApiError(
             403,

@@ -13,6 +13,7 @@ from typing import Final
 from svcmesh.api.common.leader import forward_unless_elected
 from svcmesh.api.components import Call, Handler
 from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.write_steps import allow_cancel
 from svcmesh.net.http.messages import HandlerResult, Response
 
 URGENT_INDEX: Final = "X-Svcmesh-Acl-Index"
@@ -41,6 +42,7 @@ def at_acl_leader(handler: Handler, *, is_write: bool) -> Handler:
 
     async def write(call: Call) -> HandlerResult:
         response = await run(call)
+        allow_cancel()
         if isinstance(response, Response) and response.status == 200:
             await _catch_up(call, response)
         return response

@@ -15,6 +15,7 @@ from svcmesh.api.acl.links import read_variable
 from svcmesh.api.acl.tokens import TTL_S_MAX, TTL_S_MIN
 from svcmesh.api.components import Call
 from svcmesh.lib.golang.formats import duration_string
+from svcmesh.lib.loop.write_steps import must_finish
 from svcmesh.net.http.bodies import read_fields
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
@@ -115,6 +116,7 @@ async def _spare_replicated_tokens(call: Call, acls: AclComponent, method: AuthM
     ]
     for start in range(0, len(commands), CONCURRENT_WRITES_MAX):
         batch = commands[start : start + CONCURRENT_WRITES_MAX]
+        must_finish()
         await asyncio.gather(*map(call.components.store.service.write, batch))
 
 

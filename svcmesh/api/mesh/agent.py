@@ -16,6 +16,7 @@ from svcmesh.api.components import Call, Handler
 from svcmesh.api.mesh.records import authority_of
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import format_rfc3339
+from svcmesh.lib.loop.write_steps import WriteSteps
 from svcmesh.mesh import authorizing
 from svcmesh.mesh.authorizing import NoCallerError
 from svcmesh.mesh.leaf_certs import ServiceLeaf
@@ -43,7 +44,14 @@ def add_routes(endpoints: Endpoints) -> None:
     endpoints.add("GET", "/v1/agent/connect/ca/leaf/", leaf, service_write, DcForwarding.LOCAL)
     endpoints.add("GET", "/v1/agent/connect/grpc/", grpc, service_write, DcForwarding.LOCAL)
     permission = checked_by_handler(Resource.SERVICE)
-    endpoints.add("POST", "/v1/agent/connect/authorize", authorize, permission, DcForwarding.LOCAL)
+    endpoints.add(
+        "POST",
+        "/v1/agent/connect/authorize",
+        authorize,
+        permission,
+        DcForwarding.LOCAL,
+        WriteSteps.ONE,
+    )
 
 
 def with_mesh_replica(handler: ByTable) -> Handler:

@@ -21,6 +21,7 @@ from svcmesh.cluster.remote_commands.command import (
 )
 from svcmesh.cluster.remote_commands.executor import CommandExecutor, resolved_token
 from svcmesh.lib.loop.callbacks import resolve_future
+from svcmesh.lib.loop.write_steps import allow_cancel, several_steps
 from svcmesh.net.rpc import (
     ErrorCode,
     RpcClosedError,
@@ -152,7 +153,8 @@ class Delivery:
         command = request.command
         try:
             if not request.passed or command.node == self._node_name:
-                is_confirmed = await self.send(command)
+                with several_steps():
+                    is_confirmed = await self.send(command)
             elif command.node in self._waiting:
                 is_confirmed = await self._dispatch(command)
             else:
@@ -173,6 +175,7 @@ class Delivery:
         number = next(self._numbers)
         outcome = self._outcomes[command.node, number] = asyncio.get_running_loop().create_future()
         waiting.set_result(DispatchedCommand(number, command, accessor))
+        allow_cancel()
         try:
             async with asyncio.timeout(DONE_S):
                 done: Outcome = await outcome

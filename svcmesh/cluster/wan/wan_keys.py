@@ -15,6 +15,7 @@ from gossip.types import MemberName
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.rpc_methods import AuthorizedRpc
 from svcmesh.errors import DecodeError, SvcmeshError
+from svcmesh.lib.loop.write_steps import must_finish
 from svcmesh.net.rpc import ErrorCode, RpcClosedError, RpcError, RpcPool, RpcTimeoutError
 
 TIMEOUT_S: Final = 60.0
@@ -70,6 +71,10 @@ async def forward_key_change(
         RpcRefusedError: The server is unreachable; another one can be tried.
         WanKeysError: The operation failed or its outcome is unknown.
     """
+    if change.is_lans:
+        # Once the server may have changed the WAN pool, the LAN pool must follow.
+        await calls.connect(address)
+        must_finish()
     try:
         return _unpack(await calls.call(address, change, timeout_s=TIMEOUT_S))
     except RpcError as error:

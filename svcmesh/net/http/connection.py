@@ -1,8 +1,8 @@
 """The server side of one HTTP connection, which responds to requests in order.
 
 A response that is available immediately is written without a task. Work on any other response is
-canceled when the connection closes, unless its handler has set `Request.must_finish`. Size limits
-and timeouts are in `limits.py`.
+canceled when the connection closes, unless it must finish a write (`lib/loop/write_steps.py`). Size
+limits and timeouts are in `limits.py`.
 """
 
 import asyncio
@@ -17,6 +17,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from svcmesh.lib.loop.transports import break_transport_cycle, close_once, socket_transport
+from svcmesh.lib.loop.write_steps import abandon
 from svcmesh.net.http.encoding import TEXT_HEADERS
 from svcmesh.net.http.guard import LOOPBACK
 from svcmesh.net.http.limits import (
@@ -104,6 +105,15 @@ class ServerContext:
         self.connections: set[Connection] = set()
         self.is_draining = False
         """Whether each connection closes after its next response."""
+        self.abandoned_writes: set[asyncio.Task[None]] = set()
+        """The writes that continue although their clients have disconnected."""
+
+    def add_abandoned_write(self, task: asyncio.Task[None], client: str) -> None:
+        """Count `task` as a connection of `client` until it ends, so that the limits apply."""
+        self.abandoned_writes.add(task)
+        self.limiter.acquire(client)
+        task.add_done_callback(self.abandoned_writes.discard)
+        task.add_done_callback(lambda _: self.limiter.release(client))
 
 
 class Connection(asyncio.Protocol):
@@ -203,8 +213,10 @@ class Connection(asyncio.Protocol):
 
     def _abandon_request(self) -> None:
         """Forget the request in progress, and cancel its handler unless that must finish."""
-        if self._task is not None and not (self._current and self._current.must_finish):
+        if isinstance(self._task, DeferredResponse):
             self._task.cancel()
+        elif self._task is not None and abandon(self._task):
+            self._shared.add_abandoned_write(self._task, self._client or "")
         self._current = self._task = None
 
     def data_received(self, data: bytes) -> None:

@@ -78,12 +78,16 @@ class ConnectionLimiter:
         if self._total >= self._total_max or (count >= client_max and not is_local):
             self.rejections["refused.connections"] += 1
             return False
-        self._total += 1
-        self._by_client[client] = count + 1
+        self.acquire(client)
         return True
 
+    def acquire(self, client: str) -> None:
+        """Count a connection from `client`, even if that exceeds a limit."""
+        self._total += 1
+        self._by_client[client] = self._by_client.get(client, 0) + 1
+
     def release(self, client: str) -> None:
-        """Stop counting a closed connection that `try_acquire` had admitted."""
+        """Stop counting a connection from `client` that has closed."""
         self._total -= 1
         if self._by_client[client] == 1:
             del self._by_client[client]

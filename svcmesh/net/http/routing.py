@@ -17,9 +17,10 @@ from msgspec import Struct
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.threads import import_in_thread
+from svcmesh.lib.loop.write_steps import WriteSteps, several_steps
 from svcmesh.net.http.encoding import BASE_HEADERS
 from svcmesh.net.http.limits import BODY_BYTES_MAX
-from svcmesh.net.http.messages import ApiError, HandlerResult, Request, split_query
+from svcmesh.net.http.messages import ApiError, HandlerResult, Request, await_result, split_query
 
 PARAMETERS_MAX: Final = 256
 
@@ -103,6 +104,7 @@ class Router(Generic[Parts, Identity]):
         method: str,
         path: str,
         handler: Handler[Parts, Identity],
+        steps: WriteSteps | None = None,
         *,
         plain: Handler[Parts, Identity] | None = None,
         body_max: Callable[[Parts], int] = lambda _: BODY_BYTES_MAX,
@@ -110,16 +112,20 @@ class Router(Generic[Parts, Identity]):
     ) -> None:
         """Register a handler for a method and path. A path that ends in a slash is a prefix.
 
-        `plain` is an optional faster handler for requests without query parameters or special
-        headers.
+        `steps` is required unless the method is GET or HEAD. `plain` is an optional faster handler
+        for requests without query parameters or special headers.
         """
+        assert steps or method in ("GET", "HEAD"), f"{method} {path} must declare its steps"
+        plain = plain or handler
+        if steps is WriteSteps.SEVERAL:
+            handler, plain = partial(_in_steps, handler), partial(_in_steps, plain)
         table = self._prefixes if path.endswith("/") else self._exact
         metric = ".".join(["http", method, *path.removeprefix("/").split("/")])
         metric += "_" if path.endswith("/") else ""
         routes = table.setdefault(path, {})
         assert len(path) <= PREFIX_CHARS_MAX, path
         assert method not in routes, f"{method} {path} has a handler already"
-        routes[method] = Route(handler, plain or handler, path, metric, body_max, argument)
+        routes[method] = Route(handler, plain, path, metric, body_max, argument)
 
     def set_method_error(self, prefix: str, make_error: Callable[[str, str], ApiError]) -> None:
         """Use `make_error(method, subpath)` for methods that have no route under `prefix`."""
@@ -192,6 +198,13 @@ class Router(Generic[Parts, Identity]):
             if path.startswith(prefixes):
                 raise RoutesNotLoadedError(partial(self._load, prefixes))
         raise ApiError(404, self._not_found)
+
+
+async def _in_steps(
+    handler: Handler[Parts, Identity], call: RequestContext[Parts, Identity]
+) -> HandlerResult:
+    with several_steps():
+        return await await_result(handler(call))
 
 
 def redirect_error(path: str, query: str = "", *, is_escaped: bool = False) -> ApiError:

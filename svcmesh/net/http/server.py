@@ -177,7 +177,8 @@ class HttpServer:
     async def close(self) -> None:
         """Stop listening, let responses in progress finish, and close all connections.
 
-        Blocking queries return their current result. Connections are aborted after `SHUTDOWN_S`.
+        Blocking queries return their current result. After `SHUTDOWN_S`, connections are aborted
+        and writes are canceled.
         """
         await self._stop_accepting()
         if self._check_timer is not None:
@@ -186,11 +187,13 @@ class HttpServer:
         for connection in [*connections]:
             connection.close_gracefully()
         ends_at = loop.time() + SHUTDOWN_S
-        while connections:
+        while connections or (self._shared.abandoned_writes and loop.time() < ends_at):
             if loop.time() >= ends_at:
                 for connection in connections:
                     connection.abort()
             await self._pause()
+        for write in self._shared.abandoned_writes:
+            write.cancel()
 
     async def end_blocking_queries(self) -> None:
         """Make the blocking queries return their current result, and wait briefly for that."""

@@ -79,7 +79,9 @@ class RpcServer:
         self._warnings = ThrottledLog(asyncio.get_running_loop().time)
         self._listener: socket.socket | None = None
         self._by_address: Counter[str] = Counter()
-        """Connection counts by address, including handshakes in progress."""
+        """Connection counts by address, including handshakes in progress and abandoned writes."""
+        self._abandoned_writes: set[asyncio.Task[None]] = set()
+        """The calls that continue although their connections have closed."""
         self.connections: set[Connection] = set()
         """The established connections."""
         self._plain: dict[Connection, str] = {}
@@ -130,7 +132,8 @@ class RpcServer:
             connection.leave()
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
-                while self.connections:  # noqa: ASYNC110  # polling is precise enough
+                # Polling is precise enough.
+                while self.connections or self._abandoned_writes:  # noqa: ASYNC110
                     await asyncio.sleep(DRAIN_POLL_S)
 
     async def _stop_listening(self) -> None:
@@ -149,6 +152,8 @@ class RpcServer:
             connection.close()
         # The transports close in the next event loop iteration.
         await asyncio.sleep(0)
+        for write in self._abandoned_writes:
+            write.cancel()
 
     def callers(self) -> Callers:
         """Return a summary of the current connections."""
@@ -226,6 +231,8 @@ class RpcServer:
         def on_lost(connection: Connection) -> None:
             self.connections.discard(connection)
             self._plain.pop(connection, None)
+            for write in connection.abandoned_writes:
+                self._add_abandoned_write(write, host)
             self._forget_address(host)
             if why := DROP_WARNINGS.get(reason := connection.drop_reason):
                 self._warnings.warn(host, reason, f"closed the connection from {host}: {why}")
@@ -260,6 +267,13 @@ class RpcServer:
         finally:
             if not is_made:
                 self._forget_address(host)
+
+    def _add_abandoned_write(self, task: asyncio.Task[None], host: str) -> None:
+        """Count `task` as a connection of `host` until it ends, so that the limits apply."""
+        self._abandoned_writes.add(task)
+        self._by_address[host] += 1
+        task.add_done_callback(self._abandoned_writes.discard)
+        task.add_done_callback(lambda _: self._forget_address(host))
 
     async def _first_byte(
         self, sock: socket.socket, host: str, policy: IncomingTlsPolicy

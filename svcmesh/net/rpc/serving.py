@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from msgspec import Struct, field
 
+from svcmesh.lib.loop.write_steps import abandon
 from svcmesh.net.rpc.declarations import Reply
 from svcmesh.net.rpc.errors import ErrorCode, RpcError
 from svcmesh.net.rpc.frames import Body, FrameType
@@ -127,15 +128,17 @@ class ServedCalls:
     def cancel_call(self, call_id: str) -> None:
         """Cancel a call that the peer no longer waits for. It gets no response."""
         if (task := self._tasks_by_id.get(call_id)) is not None:
-            task.cancel()
+            abandon(task)
 
-    def cancel(self) -> None:
-        """Cancel all calls in progress, because the connection has closed."""
-        for task in self._working:
-            task.cancel()
+    def cancel(self) -> list[asyncio.Task[None]]:
+        """Cancel the calls in progress, because the connection has closed.
+
+        Return those that continue, because they must finish a write (`lib/loop/write_steps.py`).
+        """
         # Break the reference cycle with the connection (`lib/loop/gc_tuning.py`).
         self._try_respond = self._on_ended = _ignore
         del self._respond_later
+        return [task for task in self._working if abandon(task)]
 
     def _start(self, call_id: int, work: Coroutine[Any, Any, None]) -> None:
         key = str(call_id)

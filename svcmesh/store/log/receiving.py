@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from svcmesh.errors import DecodeError, StorageError
 from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.write_steps import must_finish
 from svcmesh.raft.types import ServerId, SnapshotMeta, Term
 from svcmesh.store.log.disk import MemoryDisk, RaftDisk
 from svcmesh.store.log.snapshot_format import SnapshotFile, anonymous_file
@@ -157,6 +158,7 @@ class SnapshotReceiver:
             return False
         if not is_newer(snapshot.meta):
             return True
+        must_finish()  # A snapshot that is on disk must also be installed.
         try:
             await self._writer.run(
                 lambda: self._disk.write_snapshot(snapshot.meta, snapshot.state())

@@ -92,6 +92,8 @@ class Recovery:
             raise StoreError(rejection)
         if consensus.leader is not None:
             raise StoreError("the Raft cluster has a leader again: recovery is not needed")
+        if consensus.is_replacing_log:
+            raise StoreError("a recovery is already in progress on this server")
         cluster_id = new_cluster_id()
         await consensus.recover(cluster_id)
         return cluster_id

@@ -578,5 +578,7 @@ async def test_local_write_finishes_after_its_client_disconnects(path, body, met
         request = asyncio.create_task(client.put(f"/v1/agent/{path}", body))
         await begun.wait()
         request.cancel()
-    resumed.set()
+        await asyncio.wait([request])
+        await client.get("/v1/agent/checks")  # The agent sees the disconnect before this request.
+        resumed.set()
     assert not await is_canceled

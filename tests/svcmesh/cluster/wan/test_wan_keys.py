@@ -1,7 +1,7 @@
 """A client agent forwards WAN keyring operations to a server and receives the report."""
 
 import asyncio
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -64,6 +64,6 @@ def test_only_listing_the_keys_is_allowed_with_keyring_read(operation: KeyOperat
 
 
 async def test_timeout_is_an_unknown_outcome_and_not_a_success() -> None:
-    calls = Mock(call=AsyncMock(side_effect=RpcTimeoutError("slow")))
+    calls = AsyncMock(call=AsyncMock(side_effect=RpcTimeoutError("slow")))
     with pytest.raises(WanKeysError, match="unknown outcome"):
         await forward_key_change(calls, ("s1", 1), CHANGE)

@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 
 import pytest
 
+from svcmesh.lib.loop.write_steps import must_finish, several_steps
 from svcmesh.net.http import connection as connection_module
 from svcmesh.net.http import server as server_module
 from svcmesh.net.http.limits import (
@@ -293,10 +294,11 @@ def test_handler_that_must_finish_outlives_its_connection(caplog) -> None:
     begun, resumed, ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
     async def write(request: Request) -> HandlerResult:
-        request.must_finish = True
-        begun.set()
-        await resumed.wait()
-        ended.set()
+        with several_steps():
+            must_finish()
+            begun.set()
+            await resumed.wait()
+            ended.set()
         return Response(b"too late")
 
     async def scenario(peer: Peer) -> None:

@@ -1,0 +1,86 @@
+"""Lets a write with several steps finish after its caller has disconnected.
+
+The HTTP and RPC servers run each request in a task, and call `abandon` when its caller leaves. That
+cancels the task at once, except between the first effect and the last step of such a write:
+
+    with several_steps():    # for an HTTP route, `WriteSteps.SEVERAL` adds this
+        await prepare()      # a disconnect drops the write
+        must_finish()
+        await change_disk()  # a disconnect has no effect yet
+        change_memory()
+        allow_cancel()
+        await confirm()      # a disconnect ends this wait, which only the response needs
+
+The write stays in its own task, so it keeps its timeouts, and `Task.cancel` still stops it. Outside
+`several_steps`, the other two calls do nothing, so background tasks can share the code.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from enum import Enum, auto
+from typing import Any
+from weakref import WeakKeyDictionary
+
+
+class WriteSteps(Enum):
+    """How many steps a write has, which every HTTP route except GET and HEAD must declare."""
+
+    ONE = auto()
+    """At most one atomic change, here or on another agent. A disconnect cancels the handler."""
+    SEVERAL = auto()
+    """The handler runs in `several_steps`, and must finish once it has had its first effect.
+
+    Waiting for the data directory or for `Catalog.saved` counts as an effect. Before any other
+    first effect, the handler calls `must_finish`.
+    """
+
+
+class _Write:
+    __slots__ = ("is_abandoned", "must_finish")
+
+    def __init__(self) -> None:
+        self.must_finish = self.is_abandoned = False
+
+
+_writes: WeakKeyDictionary[asyncio.Task[Any], _Write] = WeakKeyDictionary()
+"""The tasks that are in `several_steps`."""
+
+
+@contextmanager
+def several_steps() -> Iterator[None]:
+    """Run a write in the current task, which `must_finish` can then protect from `abandon`."""
+    task, write = asyncio.current_task(), _Write()
+    assert task is not None
+    if _writes.setdefault(task, write) is not write:
+        yield  # These steps are part of a larger write.
+        return
+    try:
+        yield
+    finally:
+        del _writes[task]
+        if write.is_abandoned:
+            task.cancel()
+
+
+def must_finish() -> None:
+    """Keep the current write running from here on, even if its caller disconnects."""
+    if (task := asyncio.current_task()) and (write := _writes.get(task)):
+        write.must_finish = True
+
+
+def allow_cancel() -> None:
+    """Mark the current write's last step as done. If its caller has left, its next wait ends it."""
+    if (task := asyncio.current_task()) and (write := _writes.get(task)):
+        if write.is_abandoned:
+            task.cancel()
+        write.must_finish = write.is_abandoned = False
+
+
+def abandon(task: asyncio.Task[Any]) -> bool:
+    """Cancel a task whose caller has left. Return True if it has to finish a write first."""
+    if (write := _writes.get(task)) and write.must_finish:
+        write.is_abandoned = True
+        return True
+    task.cancel()
+    return False
