@@ -64,6 +64,7 @@ async def test_leave_stops_join_attempts() -> None:
     config = load_config({"dev": True, "hcl": hcl}, [])
     pool = cast("GossipPool", SimpleNamespace(gossip=Gossip(), present_count=lambda: 1))
     lan = SimpleNamespace(joiner=new_joiner(pool, replays=False), knew_others=False, pool=pool)
+    lan.configure_joins = lambda _config: None
     both = Joining(config, cast("LanPool", lan), None, MagicMock(), give_up=pytest.fail)
     both.retry_join(config)
     await until(lambda: attempts)
@@ -84,7 +85,7 @@ def test_start_join_addresses_are_retried_unless_retry_join_is_set(
 ) -> None:
     config = load_config({"dev": True, "hcl": (hcl,)}, [])
     joiner = MagicMock()
-    lan = SimpleNamespace(joiner=joiner, knew_others=False)
+    lan = SimpleNamespace(joiner=joiner, knew_others=False, configure_joins=lambda _config: None)
 
     async def main() -> None:
         Joining(config, cast("LanPool", lan), None, MagicMock(), give_up=pytest.fail).retry_join(
