@@ -259,11 +259,16 @@ def stored_instance(record: ServiceRecord) -> Instance | None:
         return None
 
 
-def catalog_status(row: ServiceRow) -> str:
-    """Map a service's checks and maintenance mode to a Eureka status."""
+def catalog_status(row: ServiceRow, *, ignores_agent: bool) -> str:
+    """Map a service's checks and maintenance mode to a Eureka status.
+
+    With `ignores_agent`, a failure of the node's agent does not count.
+    """
     maintenance = (NODE_MAINTENANCE, maintenance_id(row.record.id))
     is_critical = False
     for check in chain(row.node.node_checks, row.checks):
+        if ignores_agent and check.record.id == SERF_CHECK_ID:
+            continue
         if check.record.id in maintenance:
             word = check.record.notes.removeprefix(REASON)
             return word if word in STATUSES else OUT_OF_SERVICE

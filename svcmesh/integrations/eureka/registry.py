@@ -3,6 +3,7 @@
 A client that cannot reach its agent registers with another one. Of two registrations of an
 instance, the one with the later client timestamp takes precedence, regardless of arrival order.
 Reads return only that one, and the agent with the earlier one drops it when it learns of the other.
+A registration on a failed agent yields to any other: see also `orphans.py`.
 """
 
 import asyncio
@@ -41,6 +42,7 @@ from svcmesh.integrations.eureka.instances import (
     service_id,
     stored_instance,
 )
+from svcmesh.integrations.eureka.orphans import Orphans, precedence
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.services.checks.maintenance import maintenance_id
@@ -58,7 +60,7 @@ class Registered(Struct, frozen=True):
     """A snapshot of the Eureka registry, as one client is allowed to read it."""
 
     version: int
-    """The catalog index, which changes with the contents."""
+    """The registry's `version` when the snapshot was taken."""
     instances: dict[Identity, dict[str, Any]]
     changes: list[dict[str, Any]]
     """The recently changed instances in their current state, and recent deletions."""
@@ -89,10 +91,18 @@ class InstanceRegistry:
         """Serializes the writes to each instance, so that each sees the previous one's result."""
         self._operator_maintenance = set[Identity]()
         """The local instances that an operator has put into maintenance mode."""
+        self._orphans = Orphans(self._on_orphan_expired)
+        self._expired_count = 0
         view.listen(self._on_change)
+
+    @property
+    def version(self) -> int:
+        """A number that grows with every change of the registry's contents."""
+        return self._view.index + self._expired_count
 
     async def close(self) -> None:
         """Cancel the registry's background tasks."""
+        self._orphans.close()
         await self._tasks.cancel_all()
 
     # -- writing ----------------------------------------------------------------------------
@@ -231,9 +241,18 @@ class InstanceRegistry:
                 found.append((known.instance, has_expired(row, identity)))
         return max(found, key=lambda one: one[0].rank, default=(None, False))
 
+    def other_node_of(self, identity: Identity) -> str:
+        """Return the name of another node whose agent has the instance, or ""."""
+        for row in self._view.service(identity[0]):
+            known = self._known.get(row)
+            is_match = known is not None and known.identity == identity
+            if is_match and row.node.node_id != self._view.local_node_id:
+                return row.node.name
+        return ""
+
     def read(self, authorizer: Authorizer) -> Generator[None, None, Registered]:
         """Return the instances that `authorizer` may read, yielding often to the event loop."""
-        version, acl_filter = self._view.index, ResultFilter(authorizer)
+        version, acl_filter = self.version, ResultFilter(authorizer)
         is_readable = acl_filter.instances
         found: dict[Identity, tuple[ServiceRow, _Entry]] = {}
         hidden = set[Identity]()
@@ -245,7 +264,7 @@ class InstanceRegistry:
                 hidden.add(entry.identity)
                 continue
             other = found.get(entry.identity)
-            if other is None or entry.instance.rank > other[1].instance.rank:
+            if other is None or _precedes(row, entry, *other):
                 found[entry.identity] = row, entry
         self._forget_old()
         changes, vacated = [], set[tuple[str, int]]()
@@ -260,10 +279,10 @@ class InstanceRegistry:
             yield
             row, entry = found[identity]
             if row.node.is_shown:
-                shown = instance_json(
-                    identity[0], entry.instance, catalog_status(row), entry.action
+                status = catalog_status(row, ignores_agent=self._orphans.is_orphan(identity, row))
+                instances[identity] = instance_json(
+                    identity[0], entry.instance, status, entry.action
                 )
-                instances[identity] = shown
                 # Some clients delete by host and port, so a successor must follow the deletion.
                 if identity in self._changed or _endpoint(entry.instance) in vacated:
                     changes.append(instances[identity])
@@ -275,15 +294,25 @@ class InstanceRegistry:
         for row in rows:
             if row.record.name == SERVER_SERVICE:
                 continue
-            if (before := self._known.pop(row, None)) is not None:
+            before = self._known.pop(row, None)
+            entry = _entry_of(row, before) if row.is_shown else None
+            if before is not None:
                 self._changed[before.identity] = self._loop.time(), before
-            if row.is_shown:
-                entry = self._known[row] = _entry_of(row, before)
+                if entry is None or not entry.is_registered or entry.identity != before.identity:
+                    self._orphans.remove(before.identity, row)
+            if entry is not None:
+                self._known[row] = entry
                 self._changed[entry.identity] = self._loop.time(), entry
                 if entry.is_registered:
+                    self._orphans.update(entry.identity, row, entry.instance)
                     self._compare(row, entry.identity, entry.instance)
             elif before is not None:
                 self._operator_maintenance.discard(before.identity)
+
+    def _on_orphan_expired(self, row: ServiceRow) -> None:
+        entry = self._known[row]
+        self._changed[entry.identity] = self._loop.time(), entry
+        self._expired_count += 1
 
     def _forget_old(self) -> None:
         oldest = self._loop.time() - CHANGES_S
@@ -327,6 +356,10 @@ def _entry_of(row: ServiceRow, before: _Entry | None) -> _Entry:
         action = before.action
     identity = row.record.name.upper(), instance.id
     return _Entry(identity, row.node.name, instance, registered is not None, action)
+
+
+def _precedes(row: ServiceRow, entry: _Entry, other_row: ServiceRow, other: _Entry) -> bool:
+    return precedence(row, entry.instance.rank) > precedence(other_row, other.instance.rank)
 
 
 def _endpoint(instance: Instance) -> tuple[str, int]:
