@@ -8,6 +8,7 @@ from svcmesh.api.common import selectors
 from svcmesh.api.common.agent_permissions import require_check_write, with_token
 from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.confirmation import confirmed_response
+from svcmesh.api.common.deregistrations import MissedDeregistrations
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import all_of, row_filter
 from svcmesh.api.common.permissions import AGENT_READ, CATALOG
@@ -44,7 +45,7 @@ def add_routes(endpoints: Endpoints) -> None:
     endpoints.add(
         "PUT",
         "/v1/agent/check/deregister/",
-        deregister,
+        partial(deregister, MissedDeregistrations("check")),
         CATALOG,
         DcForwarding.LOCAL,
         WriteSteps.SEVERAL,
@@ -124,12 +125,14 @@ async def register(call: Call) -> Response:
     return await confirmed_response(call)
 
 
-async def deregister(call: Call) -> Response:
+async def deregister(missed: MissedDeregistrations, call: Call) -> Response:
     """Deregister a health check. As in Consul, a missing check is not an error."""
     if not call.rest:
         raise ApiError(500, "CheckID missing")
     require_check_write(call, call.rest)
     must_finish()
+    if call.rest not in call.components.local.running.table:
+        missed.warn(call)
     await call.components.local.deregister_check(call.rest)
     return await confirmed_response(call)
 

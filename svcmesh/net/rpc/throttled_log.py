@@ -18,11 +18,16 @@ LINES_MAX: Final = 60
 class ThrottledLog:
     """Logs each warning at most once a minute per source and reason, and counts the repeats.
 
-    `clock` returns monotonic seconds.
+    `clock` returns monotonic seconds. `topic` names the warnings in the count of suppressed ones.
     """
 
-    def __init__(self, clock: Callable[[], float]) -> None:
-        self._clock = clock
+    def __init__(
+        self,
+        clock: Callable[[], float],
+        logger: logging.Logger = logger,
+        topic: str = "RPC connection",
+    ) -> None:
+        self._clock, self._logger, self._topic = clock, logger, topic
         self._logged_at: dict[tuple[str, str], float] = {}
         self._repeats: dict[tuple[str, str], int] = {}
         self._window_started_at = -REPEAT_S
@@ -41,7 +46,9 @@ class ThrottledLog:
             return
         if now - self._window_started_at >= REPEAT_S:
             if self._suppressed:
-                logger.warning("suppressed %d more RPC connection warnings", self._suppressed)
+                self._logger.warning(
+                    "suppressed %d more %s warnings", self._suppressed, self._topic
+                )
             self._window_started_at, self._lines, self._suppressed = now, 0, 0
         if self._lines >= LINES_MAX:
             self._suppressed += 1
@@ -52,4 +59,4 @@ class ThrottledLog:
             self._repeats.clear()
         self._logged_at[key] = now
         more = self._repeats.pop(key, 0)
-        logger.warning("%s%s", text, f" ({more} more times since)" if more else "")
+        self._logger.warning("%s%s", text, f" ({more} more times since)" if more else "")

@@ -305,6 +305,19 @@ async def test_a_service_is_deregistered_by_id(
     assert agent.local.running.services == {}
 
 
+@pytest.mark.parametrize("kind", ["service", "check"])
+async def test_deregistration_that_removes_nothing_is_logged_once(
+    client: Client, caplog: pytest.LogCaptureFixture, kind: str
+) -> None:
+    await client.put("/v1/agent/service/register", {"Name": "web"})
+    await client.put("/v1/agent/check/register", {"Name": "web", "TTL": "1m"})
+    warning_counts = []
+    for _ in range(3):
+        assert (await client.put(f"/v1/agent/{kind}/deregister/web")).status == 200
+        warning_counts.append(caplog.text.count(f"has no {kind} with the ID 'web'"))
+    assert warning_counts == [0, 1, 1]
+
+
 async def test_deregistering_without_an_id_is_a_server_error(client: Client) -> None:
     answer = await client.put("/v1/agent/service/deregister/")
     assert (answer.status, answer.text) == (500, "ServiceID missing")
