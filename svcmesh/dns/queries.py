@@ -34,7 +34,7 @@ from svcmesh.queries.execution import QueryNotFoundError, QuerySource
 from svcmesh.queries.failover import Requester, has_failover
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
-from svcmesh.queries.selection import Selection, nearest_first
+from svcmesh.queries.selection import Selection, nearest_first, omits_suspects
 from svcmesh.routing.answers import instance_answer
 
 SORTED_MAX: Final = 64
@@ -136,7 +136,8 @@ class QueryNames:
     ) -> QueryAnswer | RemoteQuery:
         if not len(pool) and has_failover(query):
             return self._execute_failover(query)
-        pool = self._without_suspects(pool)
+        if omits_suspects(query):
+            pool = self._without_suspects(pool)
 
         def answer(pool: ServicePool) -> QueryAnswer:
             is_kept = not query.near

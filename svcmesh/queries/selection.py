@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 from msgspec import Struct
 
 from svcmesh.catalog.records import HealthStatus, QueryRecord
-from svcmesh.catalog.view.rows import CheckRow, ServiceRow
+from svcmesh.catalog.view.rows import SERF_CHECK_ID, CheckRow, ServiceRow
 
 NEAR_AGENT: Final = "_agent"
 NEAR_IP: Final = "_ip"
@@ -87,6 +87,11 @@ class Selection(Struct, frozen=True):
         return all(node_meta.get(key) == value for key, value in self.node_meta) and all(
             service_meta.get(key) == value for key, value in self.service_meta
         )
+
+
+def omits_suspects(query: QueryRecord) -> bool:
+    """Return False if a query returns instances on failed nodes, and so on suspected ones too."""
+    return SERF_CHECK_ID not in (query.ignored_checks or ())
 
 
 def _meets(criterion: str, tags: set[str]) -> bool:

@@ -8,6 +8,7 @@ from svcmesh.acl.resolver import AclUnavailableError, UnknownTokenError
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.queries.prepared import resolve_query_token
+from svcmesh.queries.selection import omits_suspects
 from svcmesh.routing.explanation import DnsExplainer, DnsRules
 
 
@@ -23,6 +24,8 @@ def dns_explainer(call: Call, *, follows_policies: bool = True) -> DnsExplainer:
 async def query_explainer(call: Call, query: QueryRecord) -> DnsExplainer:
     """Return an explainer that uses the prepared query's own token if it has one, as DNS does."""
     rules, resolver = _dns_rules(call, follows_policies=False), call.components.acl_resolver
+    if not omits_suspects(query):
+        rules = replace(rules, omits_suspects=False)
     if query.token and resolver is not None:
         try:
             authorizer = _without_denials((await resolve_query_token(query, resolver)).authorizer)

@@ -56,3 +56,15 @@ async def test_last_passing_instance_stays_where_templates_drop_warnings(client,
     agent.change(ExternalNode("a"), CheckRecord("c", "c", "warning"))
     agent.view.suspects.update("b", is_suspected=True)
     assert set(await routed(client, "web?routed&pretty")) == ({"a"} if has_policy else {"a", "b"})
+
+
+@pytest.mark.parametrize(("ignored", "count"), [([], 1), (["serfHealth"], 2)])
+async def test_query_that_ignores_node_failures_keeps_suspected_nodes(
+    client, agent, ignored, count
+):
+    service = {"Service": "web", "IgnoreCheckIDs": ignored}
+    await client.call("POST", "/v1/query", json={"Name": "q", "Service": service})
+    agent.view.suspects.update("a", is_suspected=True)
+    assert len((await client.get("/v1/query/q/execute")).json["Nodes"]) == count
+    verdicts = (await client.get("/v1/agent/why/query/q")).json["Instances"]
+    assert sum(one["Answered"] for one in verdicts) == count
