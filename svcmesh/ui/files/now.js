@@ -55,7 +55,7 @@ export function view(context, values) {
         { class: "first", css: hold.height("first") },
         heading([
           isWell && h("span.all-well", { "aria-hidden": "true" }),
-          h("span", { "aria-live": "polite" }, summary(overview), zoneSince(overview.Problems[0])),
+          h("span", { "aria-live": "polite" }, unbroken(summary(overview)), zoneSince(overview.Problems[0])),
         ]),
         cluster(overview, isHealthy),
         queryFailovers(dc, overview.QueriesFailingOver),
@@ -89,6 +89,10 @@ function summary(overview) {
   if (seesAll) return "All is well";
   return nodes + services ? "No problems are visible to your token" : "Your token cannot read anything";
 }
+
+/** Keep a line from breaking at the hyphen in a name, unless the name is longer than the line. */
+const unbroken = (text) =>
+  text.split(/(\S+-\S+)/).map((part, place) => (place % 2 ? h("span.unbroken", part) : part));
 
 /** Return the start of a zone's failure for the headline. Only the browser knows its time zone. */
 const zoneSince = (first) => first?.Subject === "zone" && first.Since && `, since ${clock(first.Since)}`;
