@@ -174,15 +174,19 @@ def by_datacenter(servers: Iterable[DcServer]) -> dict[str, list[DcServer]]:
     return grouped
 
 
+def median_distance_s(servers: Iterable[DcServer]) -> float:
+    """Return the median of the servers' known distances, or infinity if none is known."""
+    known = sorted(one.distance_s for one in servers if one.distance_s < inf)
+    return known[len(known) // 2] if known else inf
+
+
 def datacenters_by_distance(servers: Iterable[DcServer], own: str) -> list[str]:
     """Return datacenter names: `own`, others by median distance, then those with no live server."""
     by_name = {own: [], **by_datacenter(servers)}
 
     def key(name: str) -> tuple[bool, bool, float, str]:
-        known = [one.distance_s for one in by_name[name] if one.distance_s < inf]
         is_lost = not any(one.is_alive for one in by_name[name])
-        median_s = sorted(known)[len(known) // 2] if known else inf
-        return name != own, is_lost, median_s, name
+        return name != own, is_lost, median_distance_s(by_name[name]), name
 
     return sorted(by_name, key=key)
 

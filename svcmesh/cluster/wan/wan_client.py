@@ -4,6 +4,7 @@ A client agent queries a local server. A server with WAN gossip disabled knows o
 datacenter.
 """
 
+import asyncio
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from typing import ClassVar, Final, Protocol, TypeVar
@@ -14,6 +15,7 @@ from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.rpc_methods import Caller
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.lan.lan import LanPool
+from svcmesh.cluster.wan.distances import Distances, ListDistances, by_distance
 from svcmesh.cluster.wan.summaries.listing import GlobalService, ListGlobalServices, global_services
 from svcmesh.cluster.wan.topology import (
     DcPlace,
@@ -93,6 +95,7 @@ class WanViaServers(_NonMember):
         super().__init__(datacenter, lan, "Must be a server to join WAN cluster")
         self._calls = calls
         self._places = [DcPlace(datacenter, ())]
+        self._distances: Distances = {}
         self.knows_datacenters = False
         """Whether a server has listed the datacenters."""
 
@@ -105,6 +108,14 @@ class WanViaServers(_NonMember):
         if found := await self._query(ListPlaces()):
             self._places, self.knows_datacenters = found, True
         return self._places
+
+    async def places_by_distance(self) -> list[DcPlace]:
+        """Like `places`, but an unreachable datacenter keeps its position."""
+        found, distances = await asyncio.gather(self.places(), self._query(ListDistances()))
+        # A server that has just restarted lacks some distances, and one before 1.9.0 lacks all.
+        known = self._distances | (distances or {})
+        self._distances = {one.name: known[one.name] for one in found if one.name in known}
+        return by_distance(found, self._distances)
 
     async def services(self) -> list[GlobalService] | None:
         """Fetch the services of all datacenters. Return None if no server responds."""
@@ -150,6 +161,12 @@ class WanDisabled(_NonMember):
         """Return the LAN coordinates of the local datacenter's servers."""
         return places(self.servers(self._datacenter), [self._datacenter])
 
+    async def places_by_distance(self) -> list[DcPlace]:
+        return await self.places()
+
+    def distances(self) -> Distances:
+        return {}
+
     async def services(self) -> list[GlobalService]:
         """Return the local datacenter's services with their instance counts."""
         counts = dict(self._counts.all())
@@ -170,6 +187,8 @@ class DatacenterSource(Protocol):
     def is_learning(self) -> bool: ...
 
     async def places(self) -> list[DcPlace]: ...
+
+    def distances(self) -> Distances: ...
 
     async def services(self) -> list[GlobalService]: ...
 
@@ -199,6 +218,9 @@ def offered(server: DatacenterSource) -> RpcMethods:
             require_known_datacenters()
         return found
 
+    async def handle_distances(_: ListDistances, __: float) -> Distances:
+        return server.distances()
+
     async def handle_services(
         _: ListGlobalServices, __: float, caller: Caller | None
     ) -> list[GlobalService]:
@@ -212,6 +234,7 @@ def offered(server: DatacenterSource) -> RpcMethods:
 
     return {
         **ListPlaces.handled_by(handle_places),
+        **ListDistances.handled_by(handle_distances),
         **ListGlobalServices.handled_by(handle_services),
         **KeyChange.handled_by(lambda change, _: serve(server.change_keys, change)),
     }

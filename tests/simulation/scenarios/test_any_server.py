@@ -8,6 +8,7 @@ import pytest
 from svcmesh.acl.token_cache import FetchSecrets, ResolveToken
 from svcmesh.agent.auto_encrypt import Enroll
 from svcmesh.catalog.confirmation.messages import SaveRecords
+from svcmesh.cluster.wan.distances import ListDistances
 from svcmesh.cluster.wan.health import GetDcHealth
 from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
 from svcmesh.cluster.wan.topology import ListPlaces
@@ -33,11 +34,17 @@ def register_with_a_full_disk(agent):
     agent.disk_error = 0
 
 
+def fail_over_to_the_nearest(agent):
+    query = {"Service": {"Service": "none", "Failover": {"NearestN": 1}}}
+    agent.http("GET", f"query/{agent.post('query', query)['ID']}/execute")
+
+
 REQUESTS = {
     RunQuery: get("kv/color"),
     GetRaftStatus: get("status/peers"),
     OpenSnapshot: get("snapshot?stale"),
     ListPlaces: get("catalog/datacenters"),
+    ListDistances: fail_over_to_the_nearest,
     ListGlobalServices: get("catalog/services?global"),
     GetDcHealth: get("agent/doctor"),
     ListFailingClients: get("agent/doctor"),

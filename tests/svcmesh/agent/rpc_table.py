@@ -21,6 +21,7 @@ from svcmesh.catalog.confirmation.messages import ConfirmRecords, Exchange, Save
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.cluster.remote_commands.command import PollCommand, RemoteCommand, SubmitCommand
 from svcmesh.cluster.wan import messages as wan
+from svcmesh.cluster.wan.distances import ListDistances
 from svcmesh.cluster.wan.health import GetDcHealth, GetOwnDcHealth, HasLeader
 from svcmesh.cluster.wan.learning import ListWanPeers
 from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
@@ -69,6 +70,7 @@ ADDED_AFTER_1_0 = {
     "lookups.report",
     "names.local",
     "names.route",
+    "wan.distances",
     "wan.own-health",
     "wan.peers",
 }
@@ -187,6 +189,7 @@ OPEN_TO_ALL = [
     GetOwnDcHealth(),
     HasLeader(),
     ListPlaces(),
+    ListDistances(),
     wan.Ping(),
     wan.GetLink("dc2"),
     wan.AwaitSilence("dc2", 0.0),

@@ -66,7 +66,11 @@ class Server(LanAgent):
 
     def __init__(self, files=None, **settings):
         super().__init__(files, **settings)
-        self.calls = Mock(round_trip_s=lambda *_: 0.0, call=AsyncMock(side_effect=RpcTimeoutError))
+        self.round_trips_s = {}
+        self.calls = Mock(
+            round_trip_s=lambda _, datacenter: self.round_trips_s.get(datacenter, 0.0),
+            call=AsyncMock(side_effect=RpcTimeoutError),
+        )
         self.wan_state = pool_state(self.disk.data_dir, WAN_FILES)
         self.wan = WanPool(
             self.config, self.disk, self.lan, self.catalog, self.wan_state, self.calls
@@ -131,7 +135,7 @@ async def test_requests_use_only_the_svcmesh_servers_of_one_cluster():
 async def test_distances_are_measured_again_after_a_short_time():
     agent = await Server().start_wan(wan_server("x.dc2"), wan_server("y.dc3"))
     assert agent.wan.datacenters() == ["dc1", "dc2", "dc3"]
-    agent.calls.round_trip_s = lambda _, datacenter: {"dc2": 0.2, "dc3": 0.1}[datacenter]
+    agent.round_trips_s |= {"dc2": 0.2, "dc3": 0.1}
     await asyncio.sleep(TOPOLOGY_CACHE_S)
     assert agent.wan.datacenters() == ["dc1", "dc3", "dc2"]
 

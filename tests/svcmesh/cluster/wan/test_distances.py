@@ -1,0 +1,62 @@
+"""The order of datacenters for `NearestN`."""
+
+from math import inf
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from svcmesh.cluster.wan.distances import FIRST_CONNECTION_S, DatacenterDistances, ListDistances
+from svcmesh.cluster.wan.topology import DcPlace, DcServer
+from svcmesh.cluster.wan.wan_client import WanViaServers
+from svcmesh.errors import DecodeError
+from svcmesh.net.rpc import ErrorCode, RpcError
+from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
+
+
+def server(datacenter, estimate_s=inf, *, is_alive=True):
+    return DcServer(datacenter, "s1", "", (datacenter, 8300), is_alive, True, estimate_s, None)
+
+
+def test_datacenter_keeps_its_measured_distance_without_a_connection():
+    connections = {"dc2": 0.1, "dc3": 0.15}
+    distances = DatacenterDistances("dc1", lambda _, name: connections.get(name, 0.0))
+    distances.measure([server("dc2", 0.2), server("dc3", 0.01)], now=0)
+    connections.clear()
+    servers = distances.measure([server("dc2", 0.2, is_alive=False), server("dc3", 0.01)], now=60)
+    assert distances.of(["dc3", "dc2"], servers, now=60) == {"dc2": 0.1, "dc3": 0.15}
+
+
+def test_datacenter_that_cannot_be_measured_may_be_the_nearest_unless_it_is_new():
+    distances = DatacenterDistances("dc1", lambda *_: 0.0)
+    for now, expected in (100, {"lost": 0}), (100 + FIRST_CONNECTION_S, {"lost": 0, "dc2": 0}):
+        servers = distances.measure([server("dc2")], now=now)
+        assert distances.of(["dc2", "lost"], servers, now=now) == expected
+
+
+async def test_client_keeps_the_distances_that_its_server_lacks():
+    responses = [
+        RpcError(ErrorCode.UNKNOWN_METHOD, "a server of 1.8.0"),
+        {"dc2": 0.1, "dc3": 0.2},
+        {"dc3": 0.2},
+        {"dc3": 0.05},
+    ]
+
+    async def call(_to, request, **_):
+        if not isinstance(request, ListDistances):
+            return [DcPlace(name, ()) for name in ("dc1", "dc3", "dc2")]
+        if isinstance(response := responses.pop(0), Exception):
+            raise response
+        return response
+
+    wan = WanViaServers("dc1", Mock(), Mock(call=call, watchdog=IdleWatchdog()))
+    wan.servers = lambda _: [SimpleNamespace(address=("server", 8300))]
+    nearest = [(await wan.places_by_distance())[1].name for _ in range(len(responses))]
+    assert nearest == ["dc3", "dc2", "dc2", "dc3"]
+    assert wan.datacenters() == ["dc1", "dc3", "dc2"]
+
+
+@pytest.mark.parametrize("body", [None, {"dc2": -1.0}, {"dc2": float("nan")}, {"dc2": "near"}])
+def test_invalid_distances_are_rejected(body):
+    with pytest.raises(DecodeError):
+        ListDistances.response_untrusted(body)
