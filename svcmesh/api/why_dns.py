@@ -21,7 +21,7 @@ from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import json_response
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryNotFoundError
-from svcmesh.queries.failover import candidates, has_failover
+from svcmesh.queries.failover import has_failover
 from svcmesh.queries.selection import Selection
 from svcmesh.routing.answers import instance_answer
 from svcmesh.routing.explanation import SUSPECTED, UNREACHED, Explanation, Verdict, add_remote
@@ -127,7 +127,7 @@ async def _failover_datacenters(call: Call, query: QueryRecord) -> dict[str, obj
     known = {name.lower() for name in names}
     unknown = [name for name in query.datacenters or () if name.lower() not in known]
     return {
-        "Candidates": candidates(query, names[1:]),
+        "Candidates": failover.current_candidates(query, names[1:]),
         "Unknown": unknown if failover.knows_datacenters() else [],
     }
 

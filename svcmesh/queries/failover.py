@@ -6,6 +6,9 @@ Datacenters are tried in order of preference. If one is slow, the next is querie
 the first response with instances is used. Such responses are cached for `CACHE_TTL_S`, so identical
 queries from many clients cause about one RPC per second. A result is empty only if every datacenter
 has responded.
+
+As in a routing policy, a datacenter is unreachable if it is silent or the request to it fails. It
+is then still tried in its turn, but does not count toward `NearestN`.
 """
 
 import asyncio
@@ -67,12 +70,20 @@ def has_failover(query: QueryRecord) -> bool:
     return query.nearest_n > 0 or bool(query.datacenters)
 
 
-def candidates(query: QueryRecord, others: Sequence[str]) -> list[str]:
+def candidates(
+    query: QueryRecord, others: Sequence[str], is_unreachable: Callable[[str], bool]
+) -> list[str]:
     """Return the datacenters to fail over to, in order of preference.
 
     `others` lists the known remote datacenters, nearest first.
     """
-    chosen = list(others[: query.nearest_n])
+    chosen: list[str] = []
+    reachable_count = 0
+    for nearest in others:
+        if reachable_count == query.nearest_n:
+            break
+        chosen.append(nearest)
+        reachable_count += not is_unreachable(nearest)
     known = {name.lower(): name for name in others}
     for wanted in query.datacenters or ():
         name = known.get(wanted.lower())
@@ -131,6 +142,10 @@ class QueryFailover:
             key, fetch, fresh_s=CACHE_TTL_S, stale_s_max=requester.stale_s_max
         )
 
+    def current_candidates(self, query: QueryRecord, others: Sequence[str]) -> list[str]:
+        """Return the `candidates` that `execute` would begin with now."""
+        return candidates(query, others, self._remote.is_silent)
+
     async def close(self) -> None:
         """Cancel all in-flight failovers."""
         await self._cache.close()
@@ -185,21 +200,27 @@ class QueryFailover:
         Raises:
             QueryUnavailableError: No instance was found, and not every datacenter has responded.
         """
-        waiting = candidates(query, await self._remote_datacenters())
+        others = await self._remote_datacenters()
         problem = "" if self._others_at is not None else "the other datacenters are not known yet"
         in_flight: dict[asyncio.Task[QueryResult], tuple[int, str]] = {}
-        answered_by, count, hedge_after_s = "", 0, 0.0
+        asked: set[str] = set()
+        failed: set[str] = set()
+        answered_by, hedge_after_s = "", 0.0
+
+        def next_candidate() -> str | None:
+            found = candidates(query, others, lambda dc: dc in failed or self._remote.is_silent(dc))
+            return next((name for name in found if name not in asked), None)
+
         try:
-            while waiting or in_flight:
-                if waiting:
-                    count, datacenter = count + 1, waiting.pop(0)
+            while (datacenter := next_candidate()) or in_flight:
+                if datacenter:
+                    asked.add(datacenter)
                     work = self._query_datacenter(datacenter, query, limit)
-                    in_flight[self._loop.create_task(work)] = count, datacenter
+                    in_flight[self._loop.create_task(work)] = len(asked), datacenter
                     hedge_after_s = HEDGE_DELAY_S + self._remote.round_trip_s(datacenter)
+                # The timeout applies without a next candidate too, because silence can add one.
                 done, _ = await asyncio.wait(
-                    in_flight,
-                    timeout=hedge_after_s if waiting else None,
-                    return_when=asyncio.FIRST_COMPLETED,
+                    in_flight, timeout=hedge_after_s, return_when=asyncio.FIRST_COMPLETED
                 )
                 for task in sorted(done, key=in_flight.__getitem__):
                     number, datacenter = in_flight.pop(task)
@@ -210,6 +231,7 @@ class QueryFailover:
                             "Failed querying for service in datacenter %s: %s", datacenter, error
                         )
                         problem = f"datacenter {datacenter}: {error}"
+                        failed.add(datacenter)
                         continue
                     if outcome.rows:
                         return replace(outcome, failovers=number)
@@ -221,7 +243,7 @@ class QueryFailover:
                 task.cancel()
         if problem:
             raise QueryUnavailableError(f"prepared query failover failed: {problem}")
-        return QueryResult(query, answered_by, (), count)
+        return QueryResult(query, answered_by, (), len(asked))
 
     async def _query_datacenter(
         self, datacenter: str, query: QueryRecord, limit: int

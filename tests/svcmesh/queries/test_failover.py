@@ -46,6 +46,7 @@ class Datacenters:
     def __init__(self) -> None:
         self.agents: dict[str, FakeAgent] = {}
         self.failures: dict[str, Exception] = {}
+        self.silent: set[str] = set()
         self.delays_s: dict[str, float] = {}
         self.round_trips_s: dict[str, float] = {}
         self.order = ["dc1", "dc2", "dc3", "dc4"]
@@ -60,6 +61,9 @@ class Datacenters:
 
     def round_trip_s(self, datacenter: str) -> float:
         return self.round_trips_s.get(datacenter, 0.0)
+
+    def is_silent(self, datacenter: str) -> bool:
+        return datacenter in self.silent
 
     async def places(self) -> list[DcPlace]:
         self.order_lookups += 1

@@ -255,3 +255,32 @@ def test_last_result_of_a_remote_query_is_only_for_the_same_token_and_permission
                 await execute(*other)
 
     virtual.run(scenario())
+
+
+@virtual.in_virtual_time
+@pytest.mark.parametrize("sign", ["error", "silence", "later silence"])
+async def test_unreachable_datacenter_does_not_count_toward_nearest_n(sign):
+    world, loop = World(), asyncio.get_running_loop()
+    world.with_instance("dc3", "far")
+    if sign == "error":
+        world.fail("dc2")
+    else:
+        world.delays_s["dc2"] = 60
+        loop.call_later(0 if sign == "silence" else 1, world.silent.add, "dc2")
+    began_at = loop.time()
+    result = await world.failover.execute(query_record("q", nearest_n=1), limit=0)
+    assert found(result) == ("dc3", 2, ["far"])
+    assert loop.time() - began_at < 1.5
+
+
+@virtual.in_virtual_time
+async def test_result_is_empty_only_if_the_nearest_datacenters_respond():
+    world, query = World(), query_record("q", nearest_n=1)
+    world.agents.clear()
+    world.with_instance("dc4", "too far")
+    world.fail("dc3")
+    assert found(await world.failover.execute(query, limit=0)) == ("dc2", 1, [])
+    world.fail("dc2")
+    with pytest.raises(QueryUnavailableError, match="datacenter dc2"):
+        await world.failover.execute(query, limit=0)
+    assert world.calls == ["dc2", "dc2", "dc3"]
