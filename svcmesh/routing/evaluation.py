@@ -7,16 +7,19 @@ rule that applies decides:
 | --- | --- |
 | the first stage with `MinHealthy` healthy instances, else with any | `targets` or `failover` |
 | with `FailOpen`, the failing instances of the local targets | `fail-open` |
-| the first stage with last known instances in an unreachable datacenter | `stale` |
+| the first stage with last known instances in the datacenters that were reachable last | `stale` |
 | a datacenter is unreachable | `unreachable` |
 | otherwise | `none` |
+
+An unreachable datacenter keeps its place among the nearest, but does not count toward `NearestN`.
 
 The caller supplies the instances through a `Source`, and builds its response from the `Decision`.
 """
 
 from collections.abc import Iterable, Iterator, Sequence, Sized
 from enum import StrEnum
-from typing import Generic, Protocol, TypeVar
+from math import inf
+from typing import Final, Generic, Protocol, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -30,6 +33,9 @@ from svcmesh.routing.selectors import LEVELS, Client, Level, Scope, Selector, sc
 Local = TypeVar("Local", bound=Sized)
 """A source's collection of local instances. Evaluation uses only its length."""
 Local_co = TypeVar("Local_co", bound=Sized, covariant=True)
+
+LOST_TOGETHER_S: Final = 10.0
+"""Datacenters that were lost within this time of each other keep their order and shares."""
 
 
 class Step(StrEnum):
@@ -69,6 +75,12 @@ class Unreachable(Struct, frozen=True):
     """The result for a target whose datacenter is unreachable."""
 
     last_known: ServicePool | None = None
+    reachable_at: float = -inf
+    """When the datacenter was last known to be reachable, if there is a `last_known`."""
+
+
+class UnknownDatacenter(ServicePool):
+    """The empty result for a target whose datacenter does not exist, or has just been retired."""
 
 
 class Source(Protocol[Local_co]):
@@ -97,6 +109,11 @@ class Found(Struct, Generic[Local], frozen=True):
     @property
     def healthy_count(self) -> int:
         return 0 if isinstance(self.result, Unreachable) else len(self.result)
+
+    @property
+    def has_response(self) -> bool:
+        """Whether the target's datacenter has responded, with or without instances."""
+        return not isinstance(self.result, Unreachable | UnknownDatacenter)
 
 
 class Choice(Struct, Generic[Local], frozen=True):
@@ -140,7 +157,7 @@ def evaluate(
     A stage is looked up only if the earlier ones do not have enough healthy instances.
     """
     reached: list[tuple[Stage, tuple[Found[Local], ...]]] = []
-    knows_all_stages = True
+    knows_all_stages, nearest_count = True, 0
 
     def decide(step: Step, stage: Stage, chosen: list[Choice[Local]]) -> Decision[Local] | None:
         narrowed = [_narrow(policy, source, client, choice, step) for choice in chosen]
@@ -165,6 +182,10 @@ def evaluate(
         reached.append((stage, found))
         if sum(one.healthy_count for one in found) >= policy.min_healthy:
             return use(stage, found)
+        if stage.kind is StageKind.NEAREST and found[0].has_response:
+            nearest_count += 1
+            if nearest_count == policy.nearest_n:
+                break
     for stage, found in reached:
         if any(one.healthy_count for one in found):
             return use(stage, found)
@@ -176,17 +197,15 @@ def evaluate(
             return None
         if failing := [replace(one, are_healthy=False) for one in _with_instances(found)]:
             return decide(Step.FAIL_OPEN, stage, failing)
+    lost = [
+        one.result for _, found in reached for one in found if isinstance(one.result, Unreachable)
+    ]
+    # Losing contact must not return traffic to a datacenter that the policy left long before.
+    latest_at = max((one.reachable_at for one in lost if one.last_known), default=inf)
     for stage, found in reached:
-        stale: list[Choice[Local]] = [
-            Choice(one.of, one.result.last_known)
-            for one in found
-            if isinstance(one.result, Unreachable) and one.result.last_known
-        ]
-        if stale:
+        if stale := _with_last_known(found, since=latest_at - LOST_TOGETHER_S):
             return decide(Step.STALE, stage, stale)
-    is_complete = knows_all_stages and not any(
-        isinstance(one.result, Unreachable) for _, found in reached for one in found
-    )
+    is_complete = knows_all_stages and not lost
     return Decision(Step.NONE if is_complete else Step.UNREACHABLE, (), None, tuple(reached))
 
 
@@ -211,13 +230,11 @@ def stages_of(policy: RoutingRecord, datacenter: str) -> tuple[Stage, ...]:
     return Stage(StageKind.TARGETS, tuple(targets)), *failovers
 
 
-def nearest_stages(policy: RoutingRecord, others: Sequence[str]) -> list[Stage]:
-    """Return the stages for `NearestN`. `others` lists the other datacenters, nearest first."""
+def nearest_stages(policy: RoutingRecord, datacenters: Iterable[str]) -> Iterator[Stage]:
+    """Yield the stage with which `NearestN` tries each of `datacenters`."""
     own = split_name(policy.id)
-    return [
-        _stage_for(StageKind.NEAREST, replace(own, datacenter=name))
-        for name in others[: policy.nearest_n]
-    ]
+    for name in datacenters:
+        yield _stage_for(StageKind.NEAREST, replace(own, datacenter=name))
 
 
 def local_services(policy: RoutingRecord, datacenter: str) -> tuple[str, ...]:
@@ -268,6 +285,16 @@ def _with_instances(found: Iterable[Found[Local]]) -> list[Choice[Local]]:
         Choice(one.of, one.result)
         for one in found
         if not isinstance(one.result, Unreachable) and len(one.result)
+    ]
+
+
+def _with_last_known(found: Iterable[Found[Local]], *, since: float) -> list[Choice[Local]]:
+    """Return the last known instances of the targets that were still reachable at `since`."""
+    return [
+        Choice(one.of, one.result.last_known)
+        for one in found
+        if isinstance(one.result, Unreachable) and one.result.last_known
+        if one.result.reachable_at >= since
     ]
 
 

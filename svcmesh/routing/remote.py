@@ -1,8 +1,8 @@
 """Fetches the targets of routing policies in other datacenters, without holding up lookups.
 
 Instances come from the cache of cross-datacenter DNS. A lookup waits at most `WAIT_S` for each
-datacenter, while the fetch continues. After a fetch has failed, no lookup waits for that datacenter
-until a retry in the background succeeds.
+datacenter and `SERVFAIL_AFTER_S` for all of them, while the fetches continue. After a fetch has
+failed, no lookup waits for that datacenter until a retry in the background succeeds.
 """
 
 import asyncio
@@ -14,10 +14,11 @@ from typing import Final, NamedTuple, Protocol
 
 from dnsserver.directory import PendingLookup, RemoteLookupFailure
 from dnsserver.pool import ServicePool
+from svcmesh.cluster.wan.stale_results import SERVFAIL_AFTER_S
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcPlace
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
-from svcmesh.routing.evaluation import Unreachable
+from svcmesh.routing.evaluation import UnknownDatacenter, Unreachable
 from svcmesh.routing.selectors import Selector
 
 WAIT_S: Final = 1.0
@@ -47,13 +48,21 @@ class RemoteName(NamedTuple):
     """The `permissions_key` of `token`, if it is not empty."""
 
 
+class LastKnown(NamedTuple):
+    """The last result of a remote service."""
+
+    instances: ServicePool
+    reachable_at: float
+    """When its datacenter was last known to be reachable, in event loop time."""
+
+
 class RemoteServices(Protocol):
     """The cache of services in other datacenters (`svcmesh/dns/remote.py`)."""
 
     def live_service(self, name: RemoteName) -> _Fetched | PendingLookup[ServicePool]:
         """Return the healthy instances. An unreachable datacenter never yields a stale result."""
 
-    def last_known(self, name: RemoteName) -> ServicePool | None:
+    def last_known(self, name: RemoteName) -> LastKnown | None:
         """Return the last result, if `dns_config.max_stale` allows serving it."""
 
 
@@ -72,7 +81,7 @@ class RemoteTargets:
         `knows_datacenters` returns False while that list may be incomplete.
         """
         self._services, self._places, self._knows_datacenters = services, places, knows_datacenters
-        self._empty = ServicePool(rng)
+        self._unknown = UnknownDatacenter(rng)
         self._fetches = SharedTasks[RemoteName, _Fetched]()
         self._retries = SharedTasks[str, None]()
         """One task for each datacenter that is known to be unreachable."""
@@ -106,9 +115,10 @@ class RemoteTargets:
         if isinstance(found, ServicePool):
             return self._subset(found, selector)
         if found is RemoteLookupFailure.UNKNOWN:
-            return self._empty
-        stale = self._services.last_known(name)
-        return Unreachable(None if stale is None else self._subset(stale, selector))
+            return self._unknown
+        if (last := self._services.last_known(name)) is None:
+            return Unreachable()
+        return Unreachable(self._subset(last.instances, selector), last.reachable_at)
 
     @property
     def others(self) -> Sequence[str] | Unreachable:
@@ -197,6 +207,8 @@ class RemoteLookup:
         self._fetches: dict[RemoteName, asyncio.Task[_Fetched]] = {}
         self._left_s: dict[str, float] = {}
         """How much longer this lookup may wait for each datacenter."""
+        self._ends_at = inf
+        """When this lookup stops waiting for any datacenter. Set when it first waits."""
         self._ordering: asyncio.Task[None] | None = None
         self._has_ordered = False
         self.is_used = False
@@ -222,6 +234,7 @@ class RemoteLookup:
 
     async def wait(self) -> None:
         """Wait for the fetches that the last evaluation started, or until they are overdue."""
+        self._ends_at = min(self._ends_at, asyncio.get_running_loop().time() + SERVFAIL_AFTER_S)
         if self._ordering is not None:
             await self._targets.wait(self._ordering, WAIT_S)
             self._ordering = None
@@ -230,7 +243,7 @@ class RemoteLookup:
 
     async def _wait_for(self, name: RemoteName, fetch: "asyncio.Task[_Fetched]") -> None:
         clock, datacenter = asyncio.get_running_loop().time, name.datacenter
-        ends_at = clock() + self._left_s.setdefault(datacenter, WAIT_S)
+        ends_at = min(clock() + self._left_s.setdefault(datacenter, WAIT_S), self._ends_at)
         await self._targets.wait(fetch, max(0.0, ends_at - clock()))
         self._left_s[datacenter] = min(self._left_s[datacenter], ends_at - clock())
         is_done = fetch.done() and not fetch.cancelled()

@@ -1,6 +1,7 @@
 """Describes the result of a routing policy in JSON, for `svcmesh resolve` and the web UI."""
 
 from collections.abc import Iterator
+from itertools import islice
 
 from dnsserver.pool import ServicePool
 from svcmesh.acl.authorizer import Authorizer
@@ -10,6 +11,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.routing.evaluation import (
     Found,
+    Stage,
     StageKind,
     StageTarget,
     Unreachable,
@@ -35,9 +37,8 @@ async def status_json(router: Router, routed: Routed, authorizer: Authorizer) ->
     """
     decision, policy = routed.decision, routed.policy
     stages = [*stages_of(policy, router.datacenter)]
-    nearest = [stage for stage, _ in decision.reached if stage.kind is StageKind.NEAREST]
     if policy.nearest_n:
-        stages += dict.fromkeys([*nearest, *nearest_stages(policy, router.other_datacenters)])
+        stages += _nearest_stages(router, routed)
     listed: list[Json] = []
     for position, stage in enumerate(stages):
         found = decision.reached[position][1] if position < len(decision.reached) else ()
@@ -48,6 +49,18 @@ async def status_json(router: Router, routed: Routed, authorizer: Authorizer) ->
         ]
         listed.append({"Kind": stage.kind, "Active": is_active, "Targets": targets})
     return {"Step": decision.step, "Stages": listed, "Warnings": await family_warnings(decision)}
+
+
+def _nearest_stages(router: Router, routed: Routed) -> list[Stage]:
+    """Return the stages of `NearestN` that were tried, and those that would be tried next."""
+    tried = {
+        stage: found[0]
+        for stage, found in routed.decision.reached
+        if stage.kind is StageKind.NEAREST
+    }
+    remaining_count = routed.policy.nearest_n - sum(one.has_response for one in tried.values())
+    stages = nearest_stages(routed.policy, router.other_datacenters)
+    return [*tried, *islice((one for one in stages if one not in tried), remaining_count)]
 
 
 async def _target_json(

@@ -86,6 +86,9 @@ class Calls(Protocol):
     def is_silent(self, datacenter: str) -> bool:
         """Return whether no local server hears from a datacenter; see `DatacenterRpc.is_silent`."""
 
+    def silent_since(self, datacenter: str) -> float | None:
+        """Return when a datacenter went silent, or None if it is not silent or that is unknown."""
+
 
 class DatacenterRpc:
     """The client for RPCs to remote datacenters. Every agent has one.
@@ -236,6 +239,10 @@ class DatacenterRpc:
         The first call only starts to watch the datacenter, and returns False.
         """
         return self._silence.is_silent(datacenter.lower())
+
+    def silent_since(self, datacenter: str) -> float | None:
+        """Return when `is_silent` became true; see `SilenceWatch.silent_since`."""
+        return self._silence.silent_since(datacenter.lower())
 
     def is_path_silent(self, datacenter: str) -> bool:
         """Return whether this server itself has not heard from a datacenter for a few seconds."""

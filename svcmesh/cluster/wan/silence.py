@@ -104,7 +104,8 @@ class SilenceWatch:
     def __init__(self, servers: Callable[[str], Sequence[AskServer]]) -> None:
         self._servers, self._now = servers, asyncio.get_running_loop().time
         self._used_at: dict[str, float] = {}
-        self._silent: set[str] = set()
+        self._silent: dict[str, float | None] = {}
+        """Each silent datacenter, with the result of `silent_since`."""
         self._watches: SharedTasks[str, None] = SharedTasks()
 
     def is_silent(self, datacenter: str) -> bool:
@@ -114,6 +115,13 @@ class SilenceWatch:
             self._watches.get_or_start(datacenter, partial(self._watch, datacenter))
         return datacenter in self._silent
 
+    def silent_since(self, datacenter: str) -> float | None:
+        """Return when a datacenter went silent, in event loop time.
+
+        Return None if it is not silent, or was already silent when this agent began to watch it.
+        """
+        return self._silent[datacenter] if self.is_silent(datacenter) else None
+
     async def close(self) -> None:
         await cancel_and_wait(self._watches.values())
 
@@ -121,21 +129,21 @@ class SilenceWatch:
         in_contact: AskServer | None = None
         while self._now() - self._used_at[datacenter] < IN_USE_S:
             if in_contact is None or await in_contact(WAIT_S) is not False:
-                in_contact = await self._ask_all(datacenter)
+                in_contact = await self._ask_all(datacenter, was_heard=in_contact is not None)
             if in_contact is None:
                 await asyncio.sleep(RETRY_S)
         del self._used_at[datacenter]
-        self._silent.discard(datacenter)
+        self._silent.pop(datacenter, None)
 
-    async def _ask_all(self, datacenter: str) -> AskServer | None:
+    async def _ask_all(self, datacenter: str, *, was_heard: bool) -> AskServer | None:
         """Update a datacenter's state. Return the first server that hears it, if any does."""
         is_reported = False
         for ask in self._servers(datacenter):
             is_silent = await ask(0.0)
             if is_silent is False:
-                self._silent.discard(datacenter)
+                self._silent.pop(datacenter, None)
                 return ask
             is_reported |= is_silent is True
         if is_reported:
-            self._silent.add(datacenter)
+            self._silent.setdefault(datacenter, self._now() if was_heard else None)
         return None

@@ -160,3 +160,6 @@ class CoexistenceCalls:
         """Return whether a datacenter is silent. That is not known if Consul serves it."""
         is_consul = self._reads.uses_consul(datacenter.lower())
         return not is_consul and self._remote.is_silent(datacenter)
+
+    def silent_since(self, datacenter: str) -> float | None:
+        return self._remote.silent_since(datacenter) if self.is_silent(datacenter) else None

@@ -71,6 +71,9 @@ class RemoteDatacenter:
     def is_silent(self, datacenter: str) -> bool:
         return False
 
+    def silent_since(self, datacenter: str) -> None:
+        return None
+
     @on_the_wire
     async def call(
         self,

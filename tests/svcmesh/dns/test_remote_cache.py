@@ -75,7 +75,21 @@ async def test_routing_learns_of_an_outage_while_plain_lookups_get_the_last_resu
         monkeypatch.setattr(remote, limit, 0)
     for _ in range(2):
         assert (await live_result(world), await world.count()) == (UNREACHABLE, 1)
-    assert len(world.names.last_known(WEB)) == 1
+    assert len(world.names.last_known(WEB).instances) == 1
+
+
+@in_virtual_time
+async def test_last_result_dates_from_the_silence_or_else_from_the_failure_of_its_watch():
+    world, clock = World(), asyncio.get_running_loop().time
+    await world.count()
+    await asyncio.sleep(10)
+    assert world.names.last_known(WEB).reachable_at == clock()
+    await world.fail()
+    failed_at = clock()
+    await asyncio.sleep(20)
+    assert failed_at - 1 < world.names.last_known(WEB).reachable_at <= failed_at
+    world.there.silent_since = lambda _: failed_at - 5
+    assert world.names.last_known(WEB).reachable_at == failed_at - 5
 
 
 @in_virtual_time

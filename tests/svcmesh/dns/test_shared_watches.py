@@ -64,6 +64,9 @@ class Server:
 
     is_silent = is_path_silent
 
+    def silent_since(self, _):
+        return None
+
     def round_trip_s(self, _):
         return 0
 
@@ -156,7 +159,7 @@ async def test_result_from_a_silent_datacenter_is_not_live_although_its_watch_st
     await asyncio.sleep(31)
     for agent in watching, server.agent():
         assert await result(agent.live_service(WEB)) is UNREACHABLE
-        assert await count(agent) == len(agent.last_known(WEB)) == 1
+        assert await count(agent) == len(agent.last_known(WEB).instances) == 1
 
 
 @in_virtual_time

@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.catalog.records import Locality
 from svcmesh.routing.definition import parse_policy
-from svcmesh.routing.evaluation import Unreachable, evaluate, local_services
+from svcmesh.routing.evaluation import UnknownDatacenter, Unreachable, evaluate, local_services
 from svcmesh.routing.selectors import Client, Selector
 
 IN_ZONE = Client("n1", Locality("eu", "a"))
@@ -63,7 +63,40 @@ def test_fail_open_uses_only_local_targets_with_a_weight():
 def test_last_known_instances_are_used_if_fail_open_finds_none():
     source = Source({"web@dc2": Unreachable(), "web@dc3": Unreachable([1])}, ["dc2", "dc3"])
     assert decide(source, NearestN=2, FailOpen=True) == ("stale", [1])
-    assert decide(source, NearestN=1, FailOpen=True) == ("unreachable", [])
+    assert decide(source, Failover=["web.service.dc2"], FailOpen=True) == ("unreachable", [])
+
+
+@pytest.mark.parametrize(
+    ("results", "expected"),
+    [
+        ([Unreachable([2]), [3], [4]], ("failover", [3])),
+        ([Unreachable(), Unreachable(), [4]], ("failover", [4])),
+        ([UnknownDatacenter(None), [3], [4]], ("failover", [3])),
+        ([Unreachable([2]), [], [4]], ("stale", [2])),
+        ([Unreachable(), [], [4]], ("unreachable", [])),
+        ([[], Unreachable([3]), [4]], ("none", [])),
+    ],
+)
+def test_only_datacenters_that_respond_count_toward_nearest_n(results, expected):
+    names = ["dc2", "dc3", "dc4"]
+    source = Source({f"web@{dc}": one for dc, one in zip(names, results, strict=True)}, names)
+    assert decide(source, NearestN=1) == expected
+
+
+@pytest.mark.parametrize(
+    ("second", "first_choice", "shared"),
+    [
+        (Unreachable([2], 89), [3], [3]),
+        (Unreachable([2], 91), [2], [2, 3]),
+        (Unreachable([2], 111), [2], [2]),
+        (Unreachable([], 111), [3], [3]),
+    ],
+)
+def test_last_known_instances_are_those_that_were_reachable_last(second, first_choice, shared):
+    source = Source({"web@dc2": second, "web@dc3": Unreachable([3], 100)}, ["dc2", "dc3"])
+    names = ["web.service.dc2", "web.service.dc3"]
+    assert decide(source, Failover=names) == decide(source, NearestN=1) == ("stale", first_choice)
+    assert decide(source, dict.fromkeys(names, 1)) == ("stale", shared)
 
 
 @pytest.mark.parametrize(

@@ -91,6 +91,13 @@ async def test_lookup_waits_a_limited_total_time_for_each_datacenter(there):
 
 
 @with_datacenters
+async def test_lookup_ends_before_a_resolver_gives_up_however_many_datacenters_are_slow(there):
+    there.delay_s, lookup = 10, RemoteLookup(there.targets)
+    waits_s = [(await there.look_up("a", f"dc{number}", lookup))[1] for number in range(2, 8)]
+    assert waits_s == [1, 1, 1, 1, 0, 0]
+
+
+@with_datacenters
 async def test_result_stays_the_same_during_one_lookup(there):
     there.cached, lookup = RemoteLookupFailure.UNKNOWN, RemoteLookup(there.targets)
     first = await there.look_up(lookup=lookup)

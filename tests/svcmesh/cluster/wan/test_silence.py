@@ -114,3 +114,21 @@ async def test_watched_datacenters_are_limited_and_cost_one_blocking_query_each(
     await watch.close()
     await asyncio.sleep(60)
     assert waits == [0, 30, 30]
+
+
+@in_virtual_time
+async def test_time_of_the_silence_is_known_only_to_an_agent_that_saw_it_begin():
+    async def ask(wait_s):
+        await asyncio.sleep(min(wait_s, max(0, silent_at - clock())))
+        return clock() >= silent_at
+
+    clock = asyncio.get_running_loop().time
+    silent_at = clock() + 20
+    watch = SilenceWatch(lambda _: [ask])
+    assert watch.silent_since("dc2") is None
+    await asyncio.sleep(30)
+    watch.is_silent("dc3")
+    await asyncio.sleep(30)
+    assert watch.silent_since("dc2") == pytest.approx(silent_at)
+    assert (watch.is_silent("dc3"), watch.silent_since("dc3")) == (True, None)
+    await watch.close()
