@@ -1,8 +1,8 @@
 """The last results of names in other datacenters, and the watches that keep them up to date.
 
 A name that has instances is *watched* once it is loaded: a blocking query waits for changes, so its
-result lags only by the network delay. The watch stops when the name is no longer used. An empty
-result is never kept.
+result lags only by the network delay. The watch stops when the name is no longer used. It continues
+if the name loses its instances, but an empty result is kept only while it is watched.
 
 Every agent has such a cache for its own lookups (`remote.py`). Its requests go to a local server,
 which serves them from a larger one (`shared_watches.py`).
@@ -152,11 +152,14 @@ class NameCache(Generic[R]):
     async def close(self) -> None:
         await cancel_and_wait(one.watch_task for one in self._entries.values() if one.watch_task)
 
-    async def load(self, key: NameKey, *, accepts_stale: bool = False) -> CachedName[R]:
-        """Request a name, and return its new entry, which is cached unless it is empty.
+    async def load(
+        self, key: NameKey, *, accepts_stale: bool = False, has_resolved: bool = False
+    ) -> CachedName[R]:
+        """Request a name, and return its new entry.
 
-        With `accepts_stale`, the entry can be a local server's stale result, if that is within
-        `max_stale_s` and more recent than the cached one. Raises one of `FAILURES`.
+        An empty result is cached only if the name was cached before, or the caller knows that it
+        `has_resolved`. With `accepts_stale`, the entry can be a local server's stale result, if
+        that is within `max_stale_s` and more recent than the cached one. Raises one of `FAILURES`.
         """
         old = self._entries.get(key)
         digest, age_s = (old.digest, self._loop.time() - old.current_at) if old else ("", inf)
@@ -180,14 +183,18 @@ class NameCache(Generic[R]):
         entry.is_stale = found.stale_s is not None
         entry.current_at = entry.used_at - (found.stale_s or 0.0)
         self._drop(key)
-        if entry.instance_count:
+        self._note_emptiness(key, entry)
+        if entry.instance_count or old is not None or has_resolved:
             self._add(key, entry)
-        else:
-            self._empty[key] = None
         return entry
 
+    def _note_emptiness(self, key: NameKey, entry: CachedName[R]) -> None:
+        if entry.instance_count:
+            self._empty.pop(key, None)
+        else:
+            self._empty[key] = None
+
     def _add(self, key: NameKey, entry: CachedName[R]) -> None:
-        self._empty.pop(key, None)
         self._entries[key] = entry
         self._instance_count += entry.instance_count
         self._evict()
@@ -198,9 +205,10 @@ class NameCache(Generic[R]):
             self._schedule_expiry(key, entry)
 
     async def _watch(self, key: NameKey, entry: CachedName[R]) -> None:
-        """Keep a cached name up to date until it is unused, empty or unreachable for too long."""
+        """Keep a cached name up to date until it is unused, or unreachable for too long."""
         while self._loop.time() - entry.used_at <= WATCH_WAIT_S * 2:
             wait_s = 0.0 if entry.is_stale else WATCH_WAIT_S
+            sent_at, version = self._loop.time(), entry.version
             try:
                 found = await self._send(key, key.request(entry.version, entry.digest, wait_s))
             except FAILURES as error:
@@ -214,12 +222,13 @@ class NameCache(Generic[R]):
                 await asyncio.sleep(RETRY_S)
                 continue
             self._update(entry, found)
-            if not entry.instance_count:
-                self._empty[key] = None
-                self._drop(key)
+            self._note_emptiness(key, entry)
             self._evict()
             if self._entries.get(key) is not entry:
                 return
+            if wait_s and not entry.instance_count and entry.version == version:
+                # A server of 1.8.0 does not watch an empty name, and so responds without waiting.
+                await asyncio.sleep(sent_at + FRESH_S - self._loop.time())
         entry.watch_task = None
         self._watched.discard(key)
         self._schedule_expiry(key, entry)
@@ -252,5 +261,6 @@ class NameCache(Generic[R]):
         entry.notify()
 
     def _schedule_expiry(self, key: NameKey, entry: CachedName[R]) -> None:
-        kept_s = 0.0 if self._is_shared else max(FRESH_S, self.max_stale_s)
+        is_kept = entry.instance_count and not self._is_shared
+        kept_s = max(FRESH_S, self.max_stale_s) if is_kept else 0.0
         entry.expiry = self._loop.call_at(entry.current_at + kept_s, self._drop, key)

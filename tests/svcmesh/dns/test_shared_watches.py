@@ -5,6 +5,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from dnsserver import PendingLookup, RemoteLookupFailure
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
@@ -177,7 +178,7 @@ async def test_result_is_shared_only_while_the_token_and_its_permissions_are_the
 
 @in_virtual_time
 @pytest.mark.parametrize("remaining", [{}, {"a": Authorizer(())}])
-async def test_permission_that_the_remote_datacenter_revokes_ends_the_watch(remaining):
+async def test_permission_that_the_remote_datacenter_revokes_empties_the_name_at_once(remaining):
     server, tokens = Server(), Tokens(a=EVERYTHING)
     there = server.there
     there.names = new_remote_dns_endpoint(
@@ -188,7 +189,8 @@ async def test_permission_that_the_remote_datacenter_revokes_ends_the_watch(rema
     tokens.clear()
     tokens.update(remaining)
     await asyncio.sleep(0.6)
-    assert await count(agent) == 0
+    assert await count(agent) == await count(server.agent(token=lambda: "a")) == 0
+    await asyncio.sleep(200)
     assert asyncio.all_tasks() == {asyncio.current_task()}
 
 
@@ -297,3 +299,90 @@ async def test_token_is_polled_until_its_last_watch_ends():
         cancel()
         await asyncio.sleep(1)
     assert (len(asyncio.all_tasks()), any(one.is_set() for one in events)) == (1, False)
+
+
+async def lose_the_tag(server, *agents):
+    """Let `agents` watch the tag `blue`, and then remove it from its only instance."""
+    assert [await count(agent, "blue") for agent in agents] == [1] * len(agents)
+    await asyncio.sleep(1)
+    server.there.service("web-1", tags=())
+    await asyncio.sleep(0.01)
+
+
+@in_virtual_time
+@pytest.mark.parametrize("gap_s", [0.2, 45])
+async def test_name_that_became_empty_recovers_at_once(gap_s):
+    server = Server()
+    agent = server.agent()
+    await lose_the_tag(server, agent)
+    assert await count(agent, "blue") == 0
+    await asyncio.sleep(gap_s)
+    server.there.service("web-2", tags=())  # This wakes the watch without changing its result.
+    await asyncio.sleep(0.01)
+    server.there.service("web-2", tags=("blue",))
+    await asyncio.sleep(0.01)
+    assert await count(agent, "blue") == 1
+
+
+@in_virtual_time
+async def test_empty_name_is_watched_only_if_it_has_resolved_and_is_in_use():
+    server = Server()
+    agent = server.agent()
+    assert await count(agent, "unknown") == 0
+    await lose_the_tag(server, agent)
+    assert (agent.counters()["followed"], agent.counters()["kept"]) == (1, 1)
+    await asyncio.sleep(200)
+    assert (agent.counters()["followed"], agent.counters()["kept"]) == (0, 0)
+    assert not server.there.waiting
+
+
+@in_virtual_time
+@pytest.mark.parametrize("has_watch_failed", [False, True])
+async def test_empty_name_is_an_error_during_an_outage(has_watch_failed):
+    server = Server()
+    agent = server.agent()
+    await lose_the_tag(server, agent)
+    server.hears_nothing = True
+    if has_watch_failed:
+        await server.lose_wan(3)
+    assert await count(agent, "blue") is UNREACHABLE
+    assert await count(server.agent(), "blue") is UNREACHABLE
+
+
+@in_virtual_time
+async def test_watch_of_an_empty_name_continues_after_an_outage_and_on_another_server():
+    server = Server()
+    agent = server.agent()
+    await lose_the_tag(server, agent)
+    await server.lose_wan(0.1)
+    await server.shared.close()
+    server.shared, server.there.failure = SharedWatches(server, None), None
+    assert await count(agent, "blue") == 0
+    await asyncio.sleep(5)
+    server.there.service("web-2", tags=("blue",))
+    await asyncio.sleep(0.01)
+    assert await count(agent, "blue") == 1
+
+
+@in_virtual_time
+async def test_empty_name_is_polled_slowly_through_a_server_of_1_8_0():
+    class OldServer(Server):
+        """Responds to a watch at once, as that release does for an empty name."""
+
+        async def call(self, datacenter, lookup, **_):
+            await asyncio.sleep(0.002)
+            is_empty = not self.is_tagged
+            return await self.there.call(
+                datacenter, replace(lookup, wait_s=0) if is_empty else lookup, timeout_s=33
+            )
+
+    server = OldServer()
+    agent, server.is_tagged = server.agent(), True
+    assert await count(agent, "blue") == 1
+    await asyncio.sleep(1)
+    server.is_tagged = False
+    server.there.service("web-1", tags=())
+    before = len(server.there.calls)
+    await asyncio.sleep(10)
+    assert await count(agent, "blue") == 0
+    assert 4 <= len(server.there.calls) - before <= 6
