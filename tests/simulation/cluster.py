@@ -1,4 +1,4 @@
-"""A simulated cluster of one or two datacenters: its hosts, its network and its clock."""
+"""A simulated cluster of up to three datacenters: its hosts, its network and its clock."""
 
 import random
 
@@ -11,7 +11,14 @@ from tests.simulation.security import Security
 
 RPC, GOSSIP, WAN_GOSSIP = 8300, 8301, 8302
 
-ROLES = {"s": ("dc1", True), "c": ("dc1", False), "t": ("dc2", True), "d": ("dc2", False)}
+ROLES = {
+    "s": ("dc1", True),
+    "c": ("dc1", False),
+    "t": ("dc2", True),
+    "d": ("dc2", False),
+    "u": ("dc3", True),
+    "e": ("dc3", False),
+}
 """The datacenter of a host and whether it is a server, by the first letter of its name."""
 
 WAN_ROUND_TRIPS_S = (0.04, 0.08, 0.15, 0.3, 0.3)
@@ -48,10 +55,10 @@ class Cluster:
     def start(self, names, *, secure=False, **settings):
         """Start agents, wait until they have formed a cluster, and return their nodes.
 
-        In `names`, such as "s1 s2 s3 c1 t1 d1", `s` and `c` are servers and clients in dc1, and
-        `t` and `d` are those in dc2. The first server of each datacenter is its leader. `secure`
-        selects the settings of `svcmesh init`: encryption, TLS and ACLs. Requests then have a
-        management token. A later call adds agents to the cluster.
+        In `names`, such as "s1 s2 s3 c1 t1 d1", `s` and `c` are servers and clients in dc1, `t`
+        and `d` those in dc2, and `u` and `e` those in dc3. The first server of each datacenter is
+        its leader. `secure` selects the settings of `svcmesh init`: encryption, TLS and ACLs.
+        Requests then have a management token. A later call adds agents to the cluster.
         """
         return self.launch(self.add(names, **settings), secure=secure)
 
@@ -190,10 +197,13 @@ class Cluster:
     def lose_datagrams(self, share):
         network.udp_loss = share
 
-    def set_wan_round_trip(self, seconds):
-        """Set the round-trip time between the datacenters. `heal` does not change it."""
-        logger.info("the WAN's round trip takes %s s", seconds)
-        network.wan_delay_s = seconds / 2
+    def set_wan_round_trip(self, seconds, *, between=()):
+        """Set the round-trip time `between` two datacenters, or all others. `heal` keeps it."""
+        logger.info("the round trip %s takes %s s", " to ".join(between) or "of the WAN", seconds)
+        if between:
+            network.link_delays_s[frozenset(between)] = seconds / 2
+        else:
+            network.wan_delay_s = seconds / 2
 
     def stall_wan(self, seconds):
         """Hold back all packets between the datacenters, as in a latency spike."""

@@ -13,6 +13,7 @@ import click
 
 from tests.simulation.cluster import Cluster
 from tests.simulation.comparison.command import compare
+from tests.simulation.failover import schedules as failover_schedules
 from tests.simulation.isolation import TEST_CPU_S_MAX, run_forked
 from tests.simulation.kernel.network import network
 from tests.simulation.kernel.scheduler import scheduler
@@ -21,6 +22,9 @@ from tests.simulation.model.runner import run_schedule
 from tests.simulation.model.soak import exact_schedule, growth_schedule
 from tests.simulation.ordering import schedules as ordering_schedules
 from tests.simulation.week import schedules as week_schedules
+
+THREE_DATACENTERS_EVERY = 12
+"""One in this many seeds checks failover among three datacenters."""
 
 WEEK = click.option(
     "--week",
@@ -49,6 +53,8 @@ class Result(NamedTuple):
 def _run_schedule(cluster, schedule):
     if schedule.startswith("ordering "):
         return ordering_schedules.run_schedule(cluster, schedule)
+    if schedule.startswith("datacenters "):
+        return failover_schedules.run_schedule(cluster, schedule)
     if not schedule.startswith("week "):
         return run_schedule(cluster, schedule)
     promtool = shutil.which("promtool")
@@ -59,7 +65,11 @@ def _run_schedule(cluster, schedule):
 def _random_schedule(seed, week, ordering):
     if ordering:
         return ordering_schedules.random_schedule(seed)
-    return week_schedules.random_schedule(seed, week) if week else schedules.random_schedule(seed)
+    if week:
+        return week_schedules.random_schedule(seed, week)
+    if seed % THREE_DATACENTERS_EVERY == 5:
+        return failover_schedules.random_schedule(seed)
+    return schedules.random_schedule(seed)
 
 
 def simulate(schedule, seed, *, prints_log=False, cpu_s_max=TEST_CPU_S_MAX):

@@ -81,6 +81,8 @@ class Network:
         """The share of datagrams between hosts that are lost."""
         self.wan_delay_s = WAN_DELAY_S
         """The delay between datacenters, in each direction."""
+        self.link_delays_s = {}
+        """Replaces `wan_delay_s` for these pairs of datacenters."""
         self.wan_stalled_until = 0.0
         """Packets between datacenters are held back until this time."""
         self.wan_mtu = None
@@ -151,7 +153,9 @@ class Network:
             return LOOPBACK_DELAY_S
         base_s = LAN_DELAY_S
         if source.datacenter != target.datacenter:
-            base_s = self.wan_delay_s + max(0.0, self.wan_stalled_until - scheduler.now)
+            link = frozenset((source.datacenter, target.datacenter))
+            base_s = self.link_delays_s.get(link, self.wan_delay_s)
+            base_s += max(0.0, self.wan_stalled_until - scheduler.now)
         return base_s + source.rng.random() * JITTER_S
 
     def send(self, arrives_at, address, deliver, *args):

@@ -1,6 +1,7 @@
 """docs/discovery/datacenters.md: routing policies leave a silent datacenter, and no other."""
 
 import random
+from itertools import product
 
 import pytest
 
@@ -97,6 +98,41 @@ def test_restart_of_the_only_local_server_causes_no_failover(cluster):
         assert_no_failover(cluster, 1, "c1")
         cluster["s1"].start(wait=False)
         assert_no_failover(cluster, 12, "c1")
+
+
+@pytest.mark.parametrize("fault", ["spike", "packet loss", "remote server", "local server"])
+def test_harmless_events_do_not_move_a_name_to_the_second_nearest(cluster, fault):
+    cluster.set_wan_round_trip(0.3)
+    cluster.set_wan_round_trip(0.15, between=("dc1", "dc2"))
+    cluster.start("s1 s2 s3 t1 t2 t3 u1 c1 d1")
+    c1, s2 = cluster["c1"], cluster["s2"]
+    cluster["d1"].register("web", 80)
+    cluster["u1"].register("web", 81)
+    c1.put("routing/web", {"NearestN": 1})
+    c1.post("query", {"Name": "web", "Service": {"Service": "web", "Failover": {"NearestN": 1}}})
+    cluster.advance(5)
+
+    def assert_stays(seconds):
+        for _ in cluster.during(seconds, every_s=0.2):
+            assert c1.dns("web.service") == c1.dns("web.query") == s2.dns("web.service") == REMOTE
+
+    assert_stays(2)
+    if fault == "spike":
+        for _ in range(3):
+            cluster.stall_wan(1)
+            assert_stays(4.3)
+    elif fault == "packet loss":
+        for near, far in product(cluster.servers(), cluster.servers("dc2")):
+            cluster.lose_packets(near, far, 0.03)
+        assert_stays(60)
+    else:
+        for server in (
+            cluster.servers("dc2") if fault == "remote server" else cluster.servers()[::2]
+        ):
+            server.power_off()
+            assert_stays(12)
+            server.start(wait=False)
+            assert_stays(12)
 
 
 def test_uncached_names_get_servfail_before_a_resolver_gives_up(cluster):
