@@ -8,13 +8,15 @@ the pool. This test takes a few seconds in all. Its steps are one probe timeout 
 2. Ping all members twice. Stop if fewer than `SILENT_SHARE_MIN` of them remain silent.
 3. Ping a sample of the silent ones by TCP, and through the hubs that have answered. Stop if that
    reaches one, because then only UDP is blocked, or a firewall separates the members.
-4. Report the silent members, and keep pinging a few of them. One ack withdraws the whole result.
+4. Report the silent members, and keep pinging a few of them. One ack withdraws the whole result,
+   and starts a push/pull with its sender. That fetches the refutations that were lost meanwhile,
+   without which the local member's own suspicions would still time out.
 
 The result goes only to the application, as `ReachChanged`. It is not gossiped and changes no
 member's state, so a wrong result cannot affect other members.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -46,8 +48,16 @@ class SmallSideDetector:
     because a firewall explains the silence around it.
     """
 
-    def __init__(self, context: SwimContext, packets: PacketBuilder, emit: Emit) -> None:
-        self._context, self._packets, self._emit = context, packets, emit
+    def __init__(
+        self,
+        context: SwimContext,
+        packets: PacketBuilder,
+        *,
+        push_pull: Callable[[Address, float], None],
+        emit: Emit,
+    ) -> None:
+        self._context, self._packets = context, packets
+        self._push_pull, self._emit = push_pull, emit
         self._config, self._topology = context.config.swim, context.topology
         self._timer = Deadline()
         self.silent: dict[Address, MemberEntry] = {}
@@ -58,7 +68,7 @@ class SmallSideDetector:
         """The targets in steps 1 and 2. A host may send its ack from another of its addresses."""
         self._stop_seq_no = SeqNo(0)
         """The number of all pings in steps 3 and 4. Any ack for it ends the test."""
-        self._dials: set[int] = set()
+        self._dials: dict[int, Address] = {}
         """The latest TCP pings, except those to which the host has not responded at all."""
         self._reported: dict[MemberEntry, Incarnation] = {}
         """The members that are reported as silent, with their incarnations at that time."""
@@ -79,22 +89,23 @@ class SmallSideDetector:
             self._stop_seq_no = next(context.seq_nos)
             self._ping_sample(self._sample(FIRST_SAMPLE_SIZE), FIRST_SAMPLE_ROUNDS, now)
 
-    def handle_ack(self, seq_no: SeqNo, source: Address) -> None:
+    def handle_ack(self, seq_no: SeqNo, source: Address, *, now: float) -> None:
         """Record a UDP ack, whichever component has sent the ping."""
-        if seq_no == self._stop_seq_no:
-            self._end()
-        elif (member := self.silent.pop(self._pinged.get(seq_no, source), None)) is not None:
+        address = self._pinged.get(seq_no, source)
+        if seq_no == self._stop_seq_no or (self._reported and address in self.silent):
+            self._handle_contact(address, now)
+        elif (member := self.silent.pop(address, None)) is not None:
             self._reached.append(member)
-            if self._reported or len(self.silent) < self._silent_count_min:
+            if len(self.silent) < self._silent_count_min:
                 self._end()
 
-    def handle_tcp_ack(self, stream_id: int) -> None:
+    def handle_tcp_ack(self, stream_id: int, *, now: float) -> None:
         if stream_id in self._dials:
-            self._end()
+            self._handle_contact(self._dials[stream_id], now)
 
     def handle_tcp_failure(self, stream_id: int, reason: str) -> None:
         if reason == NO_RESPONSE:
-            self._dials.discard(stream_id)
+            self._dials.pop(stream_id, None)
 
     def handle_stall(self) -> None:
         """Abandon an unfinished test, because acks may be waiting to be read."""
@@ -105,6 +116,11 @@ class SmallSideDetector:
     def _may_run(self) -> bool:
         is_enabled = self._config.ring_pings and self._config.tcp_pings
         return is_enabled and not (self._topology.is_hub or self._topology.is_dependent)
+
+    def _handle_contact(self, address: Address, now: float) -> None:
+        if self._reported and address in self.silent:
+            self._push_pull(address, now)
+        self._end()
 
     def _ping_sample(self, sample: list[MemberEntry], rounds: int, now: float) -> None:
         if 2 * sum(one.address in self.silent for one in sample) <= len(sample):
@@ -129,7 +145,7 @@ class SmallSideDetector:
         # Using other members as relays too would slow down the recovery from a one-way outage.
         hubs = [one for one in self._reached if self._topology.is_hub_name(one.name)]
         for member in sample:
-            self._dials.add(self._dial(member, now))
+            self._dial(member, now)
             for hub in hubs[:HUBS_ASKED_MAX]:
                 ping_through(context, self._packets, hub, member, seq_no, wants_nack=False)
 
@@ -170,7 +186,8 @@ class SmallSideDetector:
         if len(remaining) < len(self._reported):
             self._reported = remaining
             self._report()
-        self._dials = {self._dial(self._context.rng.choice([*remaining]), now)}
+        self._dials.clear()
+        self._dial(self._context.rng.choice([*remaining]), now)
         self._continue_with(self._watch_by_udp, now)
 
     def _continue_with(self, step: Action, now: float) -> None:
@@ -194,7 +211,7 @@ class SmallSideDetector:
         if self._reported:
             self._emit(ReachChanged(frozenset(), frozenset()))
         self.silent, self._reached, self._reported = {}, [], {}
-        self._pinged, self._dials = {}, set()
+        self._pinged, self._dials = {}, {}
 
     def _sample(self, count: int) -> list[MemberEntry]:
         return self._context.rng.sample([*self.silent.values()], min(count, len(self.silent)))
@@ -210,10 +227,9 @@ class SmallSideDetector:
         """Ping `member` without piggybacked rumors, whose transmissions would be wasted."""
         self._packets.send_exactly(member, self._context.ping(seq_no, member.name))
 
-    def _dial(self, member: MemberEntry, now: float) -> int:
-        """Ping `member` by TCP, and return the stream ID."""
+    def _dial(self, member: MemberEntry, now: float) -> None:
         stream_id = next(self._context.stream_ids)
+        self._dials[stream_id] = member.address
         ping = self._context.ping(self._stop_seq_no, member.name)
         deadline_at = now + DIAL_TIMEOUTS * self._config.probe_timeout_s
         self._emit(OpenTcpPing(stream_id, member.address, ping, deadline_at))
-        return stream_id

@@ -5,7 +5,7 @@ from itertools import product
 import pytest
 
 from gossip.serf.events import MemberStatus
-from gossip.swim.effects import OpenTcpPing, ReachChanged
+from gossip.swim.effects import OpenPushPull, OpenTcpPing, ReachChanged
 from gossip.swim.small_side import BATCH_SIZE
 from gossip.swim.tcp_ping import NO_RESPONSE, REFUSED, TIMEOUT
 from gossip.wire.messages import Ack, Ping
@@ -102,7 +102,9 @@ def test_any_ack_from_a_silent_member_withdraws_the_whole_result():
     bench = CutOffBench(20, near=1)
     assert bench.results(8)
     assert of_type(ReachChanged, bench.receive(Ack(0), address(1))) == []
-    assert of_type(ReachChanged, bench.receive(Ack(0), address(2))) == [ENDED]
+    effects = bench.receive(Ack(0), address(2))
+    assert of_type(ReachChanged, effects) == [ENDED]
+    assert [one.to for one in of_type(OpenPushPull, effects)] == [address(2)]
 
 
 def test_members_are_reported_until_they_have_failed_or_refuted():
@@ -142,6 +144,23 @@ def test_small_side_omits_the_other_side_until_the_link_returns(size, side_size)
     pool.network.heal()
     pool.run_for(0.6)
     assert not any(pool.silent.values())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(1, 6))
+@pytest.mark.parametrize("blocked", ["incoming", "outgoing"])
+def test_all_hosts_are_back_soon_after_a_one_way_outage(blocked, seed):
+    pool = FirewalledPool(servers=3, clients=27, seed=seed)
+    side = pool.clients[:2]
+    for near, far in product(side, [*pool.clients[2:], *pool.servers]):
+        source, target = (far, near) if blocked == "incoming" else (near, far)
+        pool.network.block(source.address, target.address)
+    pool.run_for(20)
+    pool.network.heal()
+    pool.run_for(3)
+    for _ in range(20):
+        assert not any([*pool.omitted.values(), *pool.silent.values()])
+        pool.run_for(1)
 
 
 def test_server_on_the_small_side_does_not_conclude_that_it_is_cut_off():
