@@ -32,6 +32,9 @@ SCHEDULES = {
         "cluster s1 c1 c2 c3 c4 c5 c6; wait 12; degrade_uplink clients c4 c5 c6; wait 8; "
         "cut_uplink c4 c5 c6; wait 30; power_off c6; wait 45"
     ),
+    "single client that is cut off drops the far hosts": (
+        "cluster s1 c1 c2 c3 c4 c5 c6 c7 c8; wait 12; cut_uplink c8; wait 30"
+    ),
     "established firewall is not taken for a partition": (
         "cluster s1 c1 c2 c3 c4; wait 12; firewall zones; wait 91; lose_servers kill; wait 45"
     ),
@@ -49,6 +52,13 @@ def test_outage_that_only_warns_violates_an_invariant(cluster, monkeypatch):
     monkeypatch.setattr("svcmesh.diagnostics.outages.classify", lambda *_: Absence.WITHDRAWN)
     schedule = SCHEDULES["service that is lost with its disk is an outage"]
     assert run_schedule(cluster, schedule).keys() == {"outage-is-reported"}
+
+
+@pytest.mark.slow
+def test_small_side_that_is_never_detected_violates_an_invariant(cluster, monkeypatch):
+    monkeypatch.setattr("gossip.swim.small_side.SILENT_COUNT_MIN", 1000)
+    schedule = SCHEDULES["single client that is cut off drops the far hosts"]
+    assert run_schedule(cluster, schedule).keys() == {"far-side-is-excluded"}
 
 
 @pytest.mark.slow

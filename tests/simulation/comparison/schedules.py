@@ -29,7 +29,10 @@ WARM_UP_S, RECOVERY_S = 15, 25
 def random_schedule(seed):
     """Return a schedule with short outages, a firewall, a partition or other events."""
     rng = Random(seed)
-    if seed % 4 == 0:
+    if seed % schedules.UNEVEN_EVERY == 0:
+        hosts = schedules.random_large_cluster(rng)
+        steps = [*schedules.random_uneven_partition(rng, hosts), "heal"]
+    elif seed % 4 == 0:
         hosts = rng.choice(schedules.RACK_CLUSTERS).split()
         steps = _short_outages(rng, hosts)
     elif seed % 3 == 0:

@@ -28,6 +28,9 @@ RACK_CLUSTERS = (
 )
 RACK_EVERY = 6
 """One in this many seeds has two racks of clients, and one round that begins with a partition."""
+UNEVEN_EVERY = 11
+"""One in this many seeds has a larger cluster, from which a few clients are cut off."""
+UNEVEN_HOST_COUNT = 16
 WAITS_S = (0.01, 0.3, 1, 3, 8, 20, 45)
 ROUNDS = 3
 INIT_SHARE = 0.25
@@ -61,10 +64,11 @@ def random_schedule(seed):
     "Swarm Testing", 2012).
     """
     rng, numbers = Random(seed), itertools.count(1)
-    has_firewalls = seed % FIREWALL_EVERY == 0
-    has_racks = seed % RACK_EVERY == 1
+    is_uneven = seed % UNEVEN_EVERY == 0
+    has_firewalls = seed % FIREWALL_EVERY == 0 and not is_uneven
+    has_racks = seed % RACK_EVERY == 1 and not is_uneven
     clusters = FIREWALL_CLUSTERS if has_firewalls else RACK_CLUSTERS if has_racks else CLUSTERS
-    hosts = rng.choice(clusters).split()
+    hosts = random_large_cluster(rng) if is_uneven else rng.choice(clusters).split()
     settings = "init" if rng.random() < INIT_SHARE else rng.choice(("stay", ""))
     events = rng.sample(list(EVENTS.values()), rng.randint(2, 5))
     kinds = rng.sample(list(KINDS), 4)
@@ -93,7 +97,11 @@ def random_schedule(seed):
     steps += ["settle", "ask", "save s1", "take_image c1", "take_image s1"]
     # These openings replace rounds, so that all seeds cost about the same.
     rounds = ROUNDS
-    if has_racks:
+    if is_uneven:
+        steps += ["wait 12", *random_uneven_partition(rng, hosts)]
+        steps += [*(change(rng.choice(hosts)) for _ in range(4)), "check", "ask"]
+        rounds = 0
+    elif has_racks:
         steps += ["wait 12", *random_partition(rng, hosts)]
         rounds = 1
     elif has_firewalls and rng.random() < 0.3:
@@ -148,6 +156,20 @@ def random_partition(rng, hosts):
             f"wait {rng.choice((3, 30, 30, 30))}",
         ]
     return [*steps, *_random_death(rng, rack)]
+
+
+def random_large_cluster(rng):
+    """Return enough hosts that three of them cannot detect the loss of the others by probing."""
+    servers = rng.choice((["s1"], ["s1", "s2", "s3"]))
+    return servers + [f"c{number + 1}" for number in range(UNEVEN_HOST_COUNT - len(servers))]
+
+
+def random_uneven_partition(rng, hosts):
+    """Return steps that cut off one to three clients, in one or both directions."""
+    clients = [host for host in hosts if host[0] == "c"]
+    side = " ".join(sorted(rng.sample(clients, rng.randint(1, 3))))
+    cut = rng.choice(("cut_uplink", "cut_uplink", "block incoming", "block outgoing"))
+    return [f"{cut} {side}", f"wait {rng.choice((8, 15, 30, 30))}"]
 
 
 def random_server_outage(rng, hosts):
