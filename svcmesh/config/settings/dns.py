@@ -57,7 +57,8 @@ class DnsConfig:
             "address in A responses, the last with an IPv6 address in AAAA responses, and "
             "elsewhere the last with an IP address and a port. In `?routed` without a policy, so "
             "do the last without a warning. gRPC and Envoy may close their idle connections to an "
-            "omitted instance. "
+            "omitted instance. This also lets a client that is cut off from most agents prefer the "
+            "instances that it reaches. "
             "Not available in Consul.")
     enable_additional_node_meta_txt: bool = setting(
         "dns_config.enable_additional_node_meta_txt", BOOL, True, reloadable=True,

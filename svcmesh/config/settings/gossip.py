@@ -34,7 +34,8 @@ class GossipLanConfig:
         doc="Also ping one fixed member in every probe interval, and tell all agents at once if "
             "its host is silent. Without this, a dead host receives traffic for several seconds, "
             "until two agents have probed it at random. A longer gossip_lan.probe_interval or "
-            "gossip_lan.probe_timeout also delays the report.")
+            "gossip_lan.probe_timeout also delays the report. A client also needs this to notice "
+            "that it is on the small side of a partition.")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
