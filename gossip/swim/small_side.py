@@ -9,8 +9,8 @@ the pool. This test takes a few seconds in all. Its steps are one probe timeout 
 3. Ping a sample of the silent ones by TCP, and through the hubs that have answered. Stop if that
    reaches one, because then only UDP is blocked, or a firewall separates the members.
 4. Report the silent members, and keep pinging a few of them. One ack withdraws the whole result,
-   and starts a push/pull with its sender. That fetches the refutations that were lost meanwhile,
-   without which the local member's own suspicions would still time out.
+   and starts a push/pull with its sender. That fetches the refutations that the outage has
+   dropped, without which the local member's own suspicions would still time out.
 
 The result goes only to the application, as `ReachChanged`. It is not gossiped and changes no
 member's state, so a wrong result cannot affect other members.
@@ -44,7 +44,7 @@ DIAL_TIMEOUTS: Final = 1.5
 class SmallSideDetector:
     """Runs one test at a time, and maintains its result until that is withdrawn.
 
-    A hub runs no test, because applications pass its view on to others. Nor does a dependent,
+    A hub runs no test, because applications share its view with other agents. Nor does a dependent,
     because a firewall explains the silence around it.
     """
 
@@ -174,7 +174,7 @@ class SmallSideDetector:
         self._continue_with(self._watch_by_tcp, now)
 
     def _watch_by_tcp(self, now: float) -> None:
-        """Stop reporting the members that have failed or refuted, and dial one of the others."""
+        """Stop reporting the members that have failed or refuted, and dial a remaining one."""
         remaining = {
             member: incarnation
             for member, incarnation in self._reported.items()

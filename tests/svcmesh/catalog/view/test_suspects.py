@@ -1,4 +1,4 @@
-"""Which nodes an agent omits while it is cut off. Each letter is the node of one instance."""
+"""The nodes that a cut-off agent omits. Each letter is the node of one instance."""
 
 import pytest
 
