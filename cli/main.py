@@ -43,6 +43,14 @@ def _handle_early_signals(args: Sequence[str]) -> None:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run one command line and return its exit status."""
+    try:
+        return _run(argv)
+    except KeyboardInterrupt:
+        # click handles this only while a command runs, and not while its own modules load.
+        return INTERRUPTED_STATUS
+
+
+def _run(argv: Sequence[str] | None) -> int:
     if argv is None:
         _handle_early_signals(sys.argv[1:])
     # Collecting garbage during these imports and again at exit would add 7% to a short command.

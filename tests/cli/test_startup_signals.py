@@ -74,3 +74,11 @@ def test_agent_survives_the_signals_that_do_not_stop_consul(tmp_path):
         for number in (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM, signal.SIGTERM):
             process.send_signal(number)
         assert process.wait(60) == 0
+
+
+def test_ctrl_c_during_the_imports_of_a_short_command_prints_no_traceback():
+    program = f"""{SIGNAL_AT_IMPORT.format(number=signal.SIGINT)}
+import signal; signal.signal(signal.SIGINT, signal.default_int_handler)
+from svcmesh_cli.main import main; raise SystemExit(main())"""
+    result = subprocess.run([sys.executable, "-c", program, "version"], capture_output=True)
+    assert (result.returncode, result.stderr) == (130, b"")
