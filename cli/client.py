@@ -25,7 +25,7 @@ from svcmesh.net.api_connection import (
 )
 from svcmesh.net.http_response import InvalidResponseError
 
-from .errors import ApiError, CommandError, NoAgentError
+from .errors import ApiError, CommandError, NoAgentError, NoResponseError
 from .flags import HTTP_OPTIONS, NO_PARTITIONS, Flag, FlagGroup
 from .hosts import is_loopback
 from .http_connection import CHUNK_BYTES, Connection, Response
@@ -325,7 +325,7 @@ class Client:
             if isinstance(error, ConnectionError) and is_secure and not has_own:
                 # With TLS 1.3, a rejected handshake shows up only as a connection error.
                 reason += ": the agent may require a client certificate (-client-cert)"
-            raise self._failure(method, target, reason) from error
+            raise NoResponseError(str(self._failure(method, target, reason))) from error
         finally:
             if connection is not self._shared_connection or not is_reusable:
                 connection.close()

@@ -23,6 +23,10 @@ class ApiError(Exception):
     """What the user can do about the failure, if that is known."""
 
 
+class NoResponseError(ApiError):
+    """The connection failed or timed out after it was opened, so a write may have been applied."""
+
+
 class NoAgentError(ApiError):
     """No process listens at the agent's address."""
 

@@ -10,12 +10,19 @@ from ...client import CLIENT, READER, Client, Json, NotFoundError, failing
 from ...errors import ApiError, CommandError, FlagError
 from ...flags import Flag, flag
 from ...groups import Lazy, LazyGroup
+from ...interruptions import may_still_complete
 from ...output import echo
 from ...tables import FORMAT, show, table
 
 AUTOPILOT: Final = "/v1/operator/autopilot/configuration"
 NO_LEADER: Final = "No cluster leader"
 ENTERPRISE: Final = "Stored for compatibility with Consul tools. It has no effect."
+
+RECOVERY_WARNING: Final = """\
+The recovery may still complete. Do not start the former servers before you have checked:
+run `svcmesh operator raft list-peers -stale` on this server, after starting it if it has stopped.
+If it lists only this server, the recovery is complete. If it lists others, the recovery may
+still be running: repeat `svcmesh operator raft recover` to get a definite result."""
 
 
 def _duration(text: str) -> str:
@@ -183,7 +190,7 @@ def recover(client: Client = CLIENT) -> None:
     A server without a leader accepts the ACL tokens on its disk, even after a restart, but only for
     this command and for diagnostics.
     """
-    with failing("Error recovering the store"):
+    with failing("Error recovering the store"), may_still_complete(RECOVERY_WARNING):
         client.send("PUT", "/v1/operator/raft/recover")
     echo("Recovered as a single-server cluster. Start other servers with an empty raft directory.")
 

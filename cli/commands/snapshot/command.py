@@ -15,6 +15,7 @@ from ...client import READER, Client, Json, get_agent_self
 from ...errors import ApiError, CommandError, FlagError
 from ...flags import flag, only_argument
 from ...groups import Lazy, LazyGroup
+from ...interruptions import may_still_complete
 from ...output import echo
 from ...tables import FORMAT, print_json
 
@@ -28,6 +29,10 @@ snapshot: Final = LazyGroup(
     purpose="Save, restore and inspect snapshots of the servers' state.",
     unsupported={"decode": "use `svcmesh snapshot inspect` to see what a snapshot contains"},
 )
+
+RESTORE_WARNING: Final = """\
+The restore may still complete. To check, look for "snapshot restore" in the log of this agent,
+which records when a restore starts and how it ends. Without a start, nothing was restored."""
 
 
 @snapshot.subcommand("Save a snapshot to a file", arguments="FILE")
@@ -129,7 +134,8 @@ def restore(
                 raise FlagError("-skip applies only to Consul snapshots, and this is not one")
             before = list_tokens(client)
             file.seek(0)
-            notes = client.upload(PATH, file, [("skip", kind) for kind in skip])
+            with may_still_complete(RESTORE_WARNING):
+                notes = client.upload(PATH, file, [("skip", kind) for kind in skip])
     except ApiError as error:
         raise CommandError(f"Error restoring snapshot: {error}") from None
     except OSError as error:
