@@ -1,9 +1,15 @@
 """The state of an HTTP/2 connection, for all clients and servers in the agent. No I/O."""
 
 from collections import defaultdict
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar, cast
+from weakref import ref
 
 import h2.config
 import h2.connection
+
+T = TypeVar("T")
 
 
 class Http2State(h2.connection.H2Connection):
@@ -20,4 +26,14 @@ class Http2State(h2.connection.H2Connection):
         ignore = getattr(self, "_receive_unknown_frame", None)
         handlers = getattr(self, "_frame_dispatch_table", None)
         if ignore is not None and isinstance(handlers, dict):
-            self._frame_dispatch_table = defaultdict(lambda: ignore, handlers)
+            # Bound methods would form a reference cycle (`lib/loop/cycles.py`).
+            self._frame_dispatch_table = defaultdict(
+                partial(_weakly_bound, ignore.__func__, ref(self)),
+                {kind: _weakly_bound(one.__func__, ref(self)) for kind, one in handlers.items()},
+            )
+
+
+def _weakly_bound(
+    method: Callable[[Http2State, object], T], state: "ref[Http2State]"
+) -> Callable[[object], T]:
+    return lambda frame: method(cast("Http2State", state()), frame)

@@ -5,6 +5,8 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
+from svcmesh.lib.loop.cycles import without_tracebacks
+
 logger = logging.getLogger("loop")
 
 Done = Callable[[Any], None]
@@ -25,7 +27,7 @@ def resolve_future(future: "asyncio.Future[Any]", outcome: object) -> None:
     if future.done():
         return
     if isinstance(outcome, BaseException):
-        future.set_exception(outcome)
+        future.set_exception(without_tracebacks(outcome))
     else:
         future.set_result(outcome)
 

@@ -17,7 +17,7 @@ The write stays in its own task, so it keeps its timeouts, and `Task.cancel` sti
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from enum import Enum, auto
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -79,8 +79,16 @@ def allow_cancel() -> None:
 
 def abandon(task: asyncio.Task[Any]) -> bool:
     """Cancel a task whose caller has left. Return True if it has to finish a write first."""
+    task.add_done_callback(_release_cancellation)
     if (write := _writes.get(task)) and write.must_finish:
         write.is_abandoned = True
         return True
     task.cancel()
     return False
+
+
+def _release_cancellation(task: asyncio.Task[Any]) -> None:
+    """Take the `CancelledError` out of a task, with which it can form a cycle (`cycles.py`)."""
+    if task.cancelled():
+        with suppress(asyncio.CancelledError):
+            task.result()

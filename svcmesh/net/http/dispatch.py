@@ -12,6 +12,7 @@ from typing import Final, Generic, Protocol
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.installation import RESTART_NEEDED, is_caused_by_missing_files
+from svcmesh.lib.loop.cycles import without_tracebacks
 from svcmesh.net.http.encoding import TEXT_HEADERS, error_response
 from svcmesh.net.http.guard import RequestGuard
 from svcmesh.net.http.messages import (
@@ -152,7 +153,7 @@ class Dispatcher(Generic[Parts, Identity]):
 
     def _failure(self, request: Request, error: Exception) -> Response:
         if isinstance(error, SvcmeshError) and error.http_status:
-            response = error_response(error)
+            response = error_response(without_tracebacks(error))
             if bound := error.bound or getattr(error.__cause__, "bound", ""):
                 self._meter.count("http.refused", (("reason", bound),))
         else:

@@ -90,7 +90,7 @@ async def ask_any(
                 pending[asyncio.create_task(attempt(server))] = server
             await changed.wait()
             changed.clear()
-            for task in [task for task in pending if task.done()]:
+            while task := next((one for one in pending if one.done()), None):
                 server = pending.pop(task)
                 try:
                     return task.result()
@@ -98,10 +98,13 @@ async def ask_any(
                     if isinstance(error, RpcError) and is_final(error):
                         raise
                     errors[server] = error
+        # Break ties by address, so that the error changes only if its cause does.
+        raise max((errors[server] for server in sorted(errors)), key=_specificity)
     finally:
+        # The errors refer to this frame (`lib/loop/cycles.py`).
+        task = None
+        errors.clear()
         await cancel_and_wait(pending)
-    # Break ties by address, so that the error changes only if its cause does.
-    raise max((errors[server] for server in sorted(errors)), key=_specificity)
 
 
 def _specificity(error: SvcmeshError) -> int:

@@ -247,20 +247,24 @@ class RpcServer:
             tls = policy.enrollment_tls if is_enrollment else policy.tls
             keep_alive(sock)
             set_no_delay(sock)
-            await asyncio.get_running_loop().connect_accepted_socket(
-                lambda: Connection(
-                    self._enrollment_methods if is_enrollment else self._methods,
-                    limits=ENROLLMENT_LIMITS if is_enrollment else self._limits,
-                    counters=self.counters,
-                    is_dialer=False,
-                    on_made=on_made,
-                    on_lost=on_lost,
-                    on_large=lambda _: self._enforce_memory_limit(),
-                ),
-                sock,
-                ssl=tls if is_encrypted else None,
-                ssl_handshake_timeout=policy.handshake_timeout_s if is_encrypted else None,
+            connection = Connection(
+                self._enrollment_methods if is_enrollment else self._methods,
+                limits=ENROLLMENT_LIMITS if is_enrollment else self._limits,
+                counters=self.counters,
+                is_dialer=False,
+                on_made=on_made,
+                on_lost=on_lost,
+                on_large=lambda _: self._enforce_memory_limit(),
             )
+            try:
+                await asyncio.get_running_loop().connect_accepted_socket(
+                    lambda: connection,
+                    sock,
+                    ssl=tls if is_encrypted else None,
+                    ssl_handshake_timeout=policy.handshake_timeout_s if is_encrypted else None,
+                )
+            finally:
+                connection.discard_if_never_made()
         except OSError as error:
             # The handshake failed. TLS errors and timeouts are OSErrors too.
             self._record_rejection(host, explain_handshake_error(error))

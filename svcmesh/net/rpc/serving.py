@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from msgspec import Struct, field
 
+from svcmesh.lib.loop.cycles import without_tracebacks
 from svcmesh.lib.loop.write_steps import abandon
 from svcmesh.net.rpc.declarations import Reply
 from svcmesh.net.rpc.errors import ErrorCode, RpcError
@@ -184,6 +185,7 @@ class ServedCalls:
             if not self._try_respond(frame, False):
                 await self._respond_later(frame)
         except RpcError as error:
+            without_tracebacks(error)
             self._respond_error(call_id, error.code, error.text)
         except Exception:
             # A bug in one method must not affect other calls. The caller gets a generic error.

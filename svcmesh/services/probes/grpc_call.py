@@ -74,6 +74,7 @@ async def _call(probe: GrpcProbe, context: ProbeContext) -> int:
         return await call.done
     finally:
         call.transport.abort()
+        del call  # It holds the error, whose traceback refers to this frame.
 
 
 class _Call(asyncio.Protocol):

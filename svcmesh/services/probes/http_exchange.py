@@ -185,6 +185,7 @@ async def _exchange(
         return await exchange.done
     finally:
         exchange.transport.abort()
+        del exchange  # It holds the error, whose traceback refers to this frame.
 
 
 class _Exchange(asyncio.Protocol):
