@@ -1,4 +1,4 @@
-"""Signals that reach `svcmesh agent` before it is running."""
+"""Signals that reach `svcmesh` before it is running, or while an agent exits."""
 
 import shutil
 import signal
@@ -82,3 +82,30 @@ import signal; signal.signal(signal.SIGINT, signal.default_int_handler)
 from svcmesh_cli.main import main; raise SystemExit(main())"""
     result = subprocess.run([sys.executable, "-c", program, "version"], capture_output=True)
     assert (result.returncode, result.stderr) == (130, b"")
+
+
+LEAVE_AND_SIGNAL = """
+import atexit, os
+from svcmesh.agent.agent import Agent
+start, close = Agent.start, Agent.close
+async def start_and_leave(agent):
+    await start(agent)
+    await agent.leave()
+async def signal_and_close(agent):
+    os.kill(os.getpid(), {closing})
+    await close(agent)
+Agent.start, Agent.close = start_and_leave, signal_and_close
+atexit.register(os.kill, os.getpid(), {exiting})
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("closing", "exiting"),
+    [(signal.SIGHUP, signal.SIGHUP), (signal.SIGTERM, 0), (0, signal.SIGTERM), (signal.SIGINT, 0)],
+)
+def test_agent_that_has_left_exits_with_0_despite_a_late_signal(tmp_path, closing, exiting):
+    preamble = LEAVE_AND_SIGNAL.format(closing=closing, exiting=exiting)
+    with agent(tmp_path / "log", preamble) as process:
+        assert process.wait(60) == 0
+    assert "Traceback" not in (tmp_path / "log").read_text()

@@ -23,3 +23,15 @@ def remove_signal_handler(number: signal.Signals) -> None:
         signal.signal(number, signal.SIG_DFL)
     else:
         asyncio.get_running_loop().remove_signal_handler(number)
+
+
+def ignore_handled_signals() -> None:
+    """Ignore the signals that the running event loop still handles, until the process exits.
+
+    Closing the loop would restore their default action, which kills the process.
+    """
+    # Private to asyncio, but `remove_signal_handler` would restore that action for a moment.
+    handlers: dict[int, object] = getattr(asyncio.get_running_loop(), "_signal_handlers", {})
+    while handlers:
+        signal.signal(handlers.popitem()[0], signal.SIG_IGN)
+        signal.set_wakeup_fd(-1)
