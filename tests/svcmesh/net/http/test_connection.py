@@ -16,6 +16,7 @@ from svcmesh.net.http.limits import (
     KEEP_ALIVE_S,
     PIPELINED_MAX,
     STALL_S,
+    ConnectionLimiter,
 )
 from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.net.http.messages import (
@@ -30,6 +31,7 @@ from svcmesh.net.http.messages import (
 from svcmesh.net.http.server import HttpServer
 from svcmesh.net.http.settings import UnixSocketSettings
 from tests.builders import new_connection_limiter
+from tests.patience import until
 
 GET = b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n"
 PUT = b"PUT /a HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello"
@@ -52,14 +54,18 @@ class Peer:
         return head, await self.reader.readexactly(size_bytes)
 
 
-def run(handle: RequestHandler, scenario: Callable[[Peer], Coroutine[None, None, None]]) -> None:
+def run(
+    handle: RequestHandler,
+    scenario: Callable[[Peer], Coroutine[None, None, None]],
+    limiter: ConnectionLimiter | None = None,
+) -> None:
     """Run a scenario against a server whose request handler is `handle`."""
 
     async def main() -> None:
         server = HttpServer(
             handle,
             lambda _: None,
-            limiter=new_connection_limiter(),
+            limiter=limiter or new_connection_limiter(),
             headers={},
             unix_sockets=UnixSocketSettings(user="", group="", mode=None),
         )
@@ -311,6 +317,29 @@ def test_handler_that_must_finish_outlives_its_connection(caplog) -> None:
 
     run(write, scenario)
     assert not caplog.records
+
+
+def test_abandoned_write_counts_as_a_connection_until_it_ends() -> None:
+    begun, resumed = asyncio.Event(), asyncio.Event()
+    limiter = ConnectionLimiter(total_max=1, per_client_max=lambda: 0)
+
+    async def write(request: Request) -> HandlerResult:
+        with several_steps():
+            must_finish()
+            begun.set()
+            await resumed.wait()
+        return Response()
+
+    async def scenario(peer: Peer) -> None:
+        peer.writer.write(PUT)
+        await begun.wait()
+        peer.writer.write_eof()
+        assert await peer.reader.read() == b""
+        assert not limiter.try_acquire("127.0.0.1")
+        resumed.set()
+        await until(lambda: limiter.try_acquire("127.0.0.1"))
+
+    run(write, scenario, limiter)
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ from itertools import count
 import msgpack
 import pytest
 
+from svcmesh.lib.loop.write_steps import must_finish, several_steps
 from svcmesh.net.rpc import (
     IncomingTlsPolicy,
     Methods,
@@ -405,3 +406,31 @@ def test_each_call_times_out_at_its_own_deadline() -> None:
         await asyncio.wait(pending)
 
     run(scenario)
+
+
+async def test_abandoned_write_counts_as_a_connection_until_it_ends() -> None:
+    begun, resumed, ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    async def write(*_: object) -> None:
+        with several_steps():
+            must_finish()
+            begun.set()
+            await resumed.wait()
+            ended.set()
+
+    policy = IncomingTlsPolicy(per_address_max=1)
+    server = new_rpc_server(Methods({"write": write}), policy=policy)
+    first, second, third = (new_rpc_pool() for _ in range(3))
+    to = await server.start("127.0.0.1", 0)
+    writing = asyncio.create_task(first.call(to, raw("write"), timeout_s=60))
+    await begun.wait()
+    await first.close()
+    await asyncio.gather(writing, return_exceptions=True)
+    await until(lambda: not server.connections)
+    with pytest.raises(RpcRefusedError):
+        await second.connect(to)
+    resumed.set()
+    await until(ended.is_set)
+    await third.connect(to)
+    for one in second, third, server:
+        await one.close()
