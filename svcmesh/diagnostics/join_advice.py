@@ -31,7 +31,12 @@ _NO_KEY_THERE: Final = JoinAdvice(
     "Set encrypt on them. To remove the key here instead, remove encrypt and encrypt_wan, delete "
     "serf/*.keyring* in the data_dir, and restart this agent.",
 )
-_LAN: Final = {
+NOT_LISTENING: Final = JoinAdvice(
+    "no agent listens for gossip at that address",
+    "Start the agent there. If it is running, check its bind_addr, which is the only address at "
+    "which it listens, and is 127.0.0.1 with -dev.",
+)
+_EITHER_POOL: Final = {
     "expected gossip, got|unknown-type": JoinAdvice(
         "that port does not serve gossip", _GOSSIP_PORT
     ),
@@ -47,6 +52,12 @@ _LAN: Final = {
     "unexpectedly-encrypted": _NO_KEY_HERE,
     "is in (the WAN|a LAN) pool": JoinAdvice("that port belongs to the other pool", _GOSSIP_PORT),
     "conflicting node ID": COPIED_DATA_DIR,
+    "which is unrelated to": JoinAdvice(
+        "the two agents are in different clusters",
+        "Each server that starts alone with bootstrap_expect = 1 creates a cluster of its own. To "
+        "move this host to the other cluster, run `svcmesh leave`, empty its data_dir, and start "
+        "it without that setting.",
+    ),
     "no suitable address": JoinAdvice(
         "this agent's bind address and the join address are not both IPv4 or both IPv6",
         'Set bind_addr to an address of the same family, or to "::" for both, and restart this '
@@ -66,7 +77,8 @@ _LAN: Final = {
     ),
 }
 """The advice, keyed by a regular expression for the error. The first match wins."""
-_WAN: Final = _LAN | {
+_LAN: Final = _EITHER_POOL | {"connection refused": NOT_LISTENING}
+_WAN: Final = _EITHER_POOL | {
     _OTHER_KEY: JoinAdvice(
         "the two servers have different gossip keys",
         "Check that the address has the WAN port, 8302 by default. On each server of the new "
@@ -82,7 +94,8 @@ _WAN: Final = _LAN | {
     ),
     "i/o timeout|connection refused": JoinAdvice(
         "the other server's WAN port does not respond",
-        "Check that the server is running, and open port 8302 for TCP and UDP between all servers.",
+        "Check that the server is running and has that address as its bind_addr, and open port "
+        "8302 for TCP and UDP between all servers.",
     ),
 }
 

@@ -125,3 +125,19 @@ def test_agent_that_is_alone_is_listed_before_outages_and_told_how_to_end_that()
     first, _ = arranged = run_to_completion(arrange_problems(problems))
     assert headline(arranged) == "c1 is alone: it cannot reach any other agent"
     assert "(s1) are gone for good, run `svcmesh force-leave NAME`" in first.advice
+
+
+@pytest.mark.parametrize(
+    ("is_member", "former_peers", "advice"),
+    [
+        (False, [], "check its bind_addr"),
+        (True, [], "update retry_join"),
+        (False, ["s1"], "Start a server"),
+    ],
+)
+def test_refused_join_names_bind_addr_unless_the_agent_has_been_in_the_cluster(
+    is_member: bool, former_peers: list[str], advice: str
+) -> None:
+    join = JoinFacts("the cluster", "10.0.0.1:8301: connection refused", 100.0, is_member)
+    facts = PoolFacts(joins=[join], is_isolated=bool(former_peers), awaited_peers=former_peers)
+    assert advice in messages(facts)[0]
