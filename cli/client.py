@@ -267,11 +267,13 @@ class Client:
         path: str,
         query: Parameters = (),
         body: Mapping[str, object] | str | bytes = "",
+        *,
+        timeout_s: float = TIMEOUT_S,
     ) -> tuple[Json, Response]:
         """Like `send`, but also return the finished response, for its header."""
         text = body if isinstance(body, str | bytes) else json.dumps(body)
         encoded = text if isinstance(text, bytes) else text.encode(errors="surrogateescape")
-        with self._request(method, path, query, encoded, TIMEOUT_S) as response:
+        with self._request(method, path, query, encoded, timeout_s) as response:
             content = response.read()
         return self._read_untrusted(method, path, content), response
 

@@ -20,6 +20,7 @@ from .errors import ApiError, CommandError
 
 TIMEOUT_S: Final = 2.0
 """For requests that only add a hint, which must not delay a diagnosis while servers are down."""
+INCOMPLETE_HEADER: Final = "X-Svcmesh-Incomplete"
 _DEFAULT_DOMAINS: Final = {"DNSDomain": DEFAULT_DOMAIN, "DNSAltDomain": CONSUL_DOMAIN}
 
 
@@ -31,6 +32,10 @@ def parse_dns_name(name: str, type_: int, settings: Json) -> Name | None:
     labels = _labels(name)
     zone = _zones(settings).find(labels)
     return None if zone is None else parse_name(labels[: -len(zone.labels)], type_)
+
+
+def is_in_domains(name: str, settings: Json) -> bool:
+    return _zones(settings).find(_labels(name)) is not None
 
 
 def parse_short_name(name: str) -> Name | None:
@@ -50,14 +55,13 @@ def full_name(client: Client, name: str, domain: str, settings: Json) -> str:
     """Complete a short name in `domain`. Leave other names, such as `example.com`, unchanged."""
     if "." not in name:
         return f"{name}.service.{domain}"
-    labels = _labels(name)
-    if name.endswith(".") or not labels or _zones(settings).find(labels) is not None:
+    if name.endswith(".") or not _labels(name) or is_in_domains(name, settings):
         return name
     parsed = parse_short_name(name)
     if not isinstance(parsed, ServiceName | QueryName | NodeName):
         return f"{name}.service.{domain}" if _is_service_name(client, name) else name
     # `www.service.com` has the form of a name with a datacenter.
-    is_short = not parsed.datacenter or parsed.datacenter in known_datacenters(client)
+    is_short = not parsed.datacenter or _may_be_datacenter(client, parsed.datacenter)
     return f"{name}.{domain}" if is_short or _was_looked_up(client, name) else name
 
 
@@ -103,11 +107,22 @@ def _zones(settings: Json) -> Zones:
 
 def known_datacenters(client: Client) -> list[str]:
     """Return the datacenters that the agent can list now, its own first."""
+    names, _ = _list_datacenters(client)
+    return names or [domain_settings(client).get("Datacenter", "").lower()]
+
+
+def _may_be_datacenter(client: Client, name: str) -> bool:
+    names, is_complete = _list_datacenters(client)
+    return name in names or not is_complete
+
+
+def _list_datacenters(client: Client) -> tuple[list[str], bool]:
+    """Return the agent's list of datacenters, and whether that list is known to be complete."""
     try:
-        names = client.read("/v1/catalog/datacenters", timeout_s=TIMEOUT_S).value
+        names, response = client.exchange("GET", "/v1/catalog/datacenters", timeout_s=TIMEOUT_S)
     except ApiError:  # The servers may be down.
-        names = [domain_settings(client).get("Datacenter", "")]
-    return [name.lower() for name in names]
+        return [], False
+    return [name.lower() for name in names], not response.header(INCOMPLETE_HEADER)
 
 
 def _is_service_name(client: Client, name: str) -> bool:
