@@ -5,6 +5,8 @@ from typing import TYPE_CHECKING, Protocol
 
 from msgspec import Struct
 
+from dnsserver.directory import PendingLookup, RemoteLookupFailure
+from dnsserver.pool import ServicePool
 from svcmesh.acl.join_tokens import JoinRole
 from svcmesh.acl.reports import DenialReports
 from svcmesh.acl.resolver import AclResolver
@@ -29,6 +31,7 @@ from svcmesh.net.http import routing
 from svcmesh.net.tls.contexts import RpcStatus
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.result_cache import QueryResult
+from svcmesh.routing.remote import RemoteServices
 from svcmesh.routing.router import Router
 from svcmesh.services.local import LocalState
 from svcmesh.store.store import ConsistentStore
@@ -78,6 +81,15 @@ class DnsQueries(Protocol):
 
     async def remote_result(self, name: str, datacenter: str, client: str) -> QueryResult | None:
         """Return what DNS gets from other datacenters, or None if it asks none."""
+
+
+class DnsRemoteServices(RemoteServices, Protocol):
+    """The cache from which DNS answers for other datacenters (`svcmesh/dns/remote.py`)."""
+
+    def service(
+        self, datacenter: str, name: str, tag: str | None
+    ) -> ServicePool | RemoteLookupFailure | PendingLookup[ServicePool]:
+        """Return the instances that DNS selects from, which may be a stale result."""
 
 
 class JoinTokenIssuer(Protocol):
@@ -136,6 +148,9 @@ class AgentComponents(Protocol):
 
     @property
     def dns_queries(self) -> DnsQueries: ...
+
+    @property
+    def dns_remote_services(self) -> DnsRemoteServices: ...
 
     @property
     def explainer(self) -> "Explainer": ...

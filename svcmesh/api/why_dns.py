@@ -4,7 +4,9 @@ import asyncio
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from dnsserver.directory import PendingLookup, RemoteLookupFailure
 from dnsserver.names import CONNECT
+from dnsserver.pool import ServicePool
 from dnsserver.records import AAAA, A
 from svcmesh.acl.authorizer import Resource
 from svcmesh.acl.result_filter import ResultFilter
@@ -12,7 +14,7 @@ from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.explanations import dns_explainer, query_explainer, uses_consul_catalog
 from svcmesh.api.common.parameters import flag
 from svcmesh.api.common.readiness import require_no_doubt, wait_for_catalog_sync
-from svcmesh.api.components import Call
+from svcmesh.api.components import Call, DnsRemoteServices
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.time_slicing import collect, run_sliced
@@ -24,7 +26,15 @@ from svcmesh.queries.execution import QueryNotFoundError
 from svcmesh.queries.failover import has_failover
 from svcmesh.queries.selection import Selection
 from svcmesh.routing.answers import instance_answer
-from svcmesh.routing.explanation import SUSPECTED, UNREACHED, Explanation, Verdict, add_remote
+from svcmesh.routing.explanation import (
+    SUSPECTED,
+    UNREACHED,
+    DnsExplainer,
+    Explanation,
+    Verdict,
+    add_remote,
+)
+from svcmesh.routing.remote import RemoteName
 
 _TYPES: Final = {"": None, "SRV": None, "A": A, "AAAA": AAAA}
 
@@ -34,14 +44,26 @@ async def why_dns(call: Call) -> Response:
 
     `?tag=` gives the tag, and `?type=` the record type. `?suspected` lists only the instances that
     are omitted because their node is suspected or out of reach. `?direct` ignores the routing
-    policy, as a name with a datacenter does.
+    policy, as a name with a datacenter does. `?connect` explains the service's name in the mesh.
+
+    `?stored-in=` explains its name with a datacenter, by default the local one. `Remote` has the
+    outcome if DNS does not answer from this agent's catalog.
     """
+    is_mesh_name, datacenter = flag(call, "connect"), call.param("stored-in")
+    service, tag = CONNECT + call.rest if is_mesh_name else call.rest, call.param("tag") or None
+    if datacenter is not None:
+        local = call.components.view.datacenter.lower()
+        datacenter = datacenter.lower() or local
+        if datacenter != local or uses_consul_catalog(call):
+            name = RemoteName(datacenter, service.lower(), tag and tag.lower())
+            return await _why_remote_service(call, name)
     type_ = await _prepare(call)
+    follows_policies = not (is_mesh_name or datacenter or flag(call, "direct"))
+    explainer = dns_explainer(call, follows_policies=follows_policies)
     if flag(call, "suspected"):
-        return await _omitted_suspects(call, type_)
+        return await _omitted_suspects(call, explainer, service, type_)
     acl_filter = result_filter_of(call)
-    explainer = dns_explainer(call, follows_policies=not flag(call, "direct"))
-    found = await explainer.explain(call.rest, call.param("tag") or None, type_)
+    found = await explainer.explain(service, tag, type_)
     routed = found.routed
     if routed is not None and not acl_filter.policy(routed.policy):
         # Even the list of instances would reveal the policy's targets.
@@ -49,8 +71,49 @@ async def why_dns(call: Call) -> Response:
     head = {
         "Policy": "" if routed is None else routed.policy.id,
         "Step": "" if routed is None else routed.decision.step,
+        "Remote": None,
     }
     return await _respond(call, found, head)
+
+
+async def _why_remote_service(call: Call, name: RemoteName) -> Response:
+    """Explain a name that DNS looks up on other servers, with the result from DNS's own cache."""
+    if flag(call, "suspected"):
+        raise ApiError(400, "?suspected applies only to the agent's own catalog")
+    found, type_, acl_filter = Explanation(None, {}, []), _record_type(call), result_filter_of(call)
+    remote: dict[str, object] = {
+        "Datacenter": name.datacenter,
+        "Failovers": 0,
+        "StaleSeconds": None,
+        "Error": "",
+    }
+    # Even the outcome would tell whether a service exists that the token cannot read.
+    if acl_filter.service(call.rest):
+        remote |= await _add_remote_service(call.components.dns_remote_services, name, found, type_)
+    # The result does not depend on whether the local catalog is complete.
+    entries = await collect(_entries(found, acl_filter))
+    head = {"Policy": "", "Step": "", "Remote": remote}
+    return await json_response(call, Rows(entries, dict, head=head, name="Instances"))
+
+
+async def _add_remote_service(
+    cache: DnsRemoteServices, name: RemoteName, found: Explanation, type_: int | None
+) -> dict[str, object]:
+    """Add the instances that DNS has received to `found`. Return the result's age, or the error."""
+    pool = cache.service(name.datacenter, name.service, name.tag)
+    if isinstance(pool, PendingLookup):
+        pool = await pool.fetch()
+    if isinstance(pool, RemoteLookupFailure):
+        is_unknown = pool is RemoteLookupFailure.UNKNOWN
+        problem = "is not a known datacenter" if is_unknown else "did not answer the lookup"
+        return {"Error": f"{name.datacenter} {problem}"}
+    is_current, last = isinstance(cache.live_service(name), ServicePool), cache.last_known(name)
+    await run_sliced(
+        add_remote(found, name.datacenter, pool.instances(), type_, suspects=pool.suspects)
+    )
+    if is_current or last is None:
+        return {}
+    return {"StaleSeconds": round(asyncio.get_running_loop().time() - last.reachable_at)}
 
 
 async def why_query(call: Call) -> Response:
@@ -134,12 +197,17 @@ async def _failover_datacenters(call: Call, query: QueryRecord) -> dict[str, obj
 
 async def _prepare(call: Call) -> int | None:
     """Wait until the catalog can explain DNS, and return the record type in `?type=`."""
-    type_name = (call.param("type") or "").upper()
-    if type_name not in _TYPES:
-        raise ApiError(400, f"Invalid type: expected A, AAAA or SRV, got {type_name!r:.30}")
+    type_ = _record_type(call)
     if uses_consul_catalog(call):
         raise ApiError(404, "In coexistence mode, DNS returns the instances in Consul's catalog")
     await wait_for_catalog_sync(call)
+    return type_
+
+
+def _record_type(call: Call) -> int | None:
+    type_name = (call.param("type") or "").upper()
+    if type_name not in _TYPES:
+        raise ApiError(400, f"Invalid type: expected A, AAAA or SRV, got {type_name!r:.30}")
     return _TYPES[type_name]
 
 
@@ -150,10 +218,12 @@ async def _respond(call: Call, found: Explanation, head: Mapping[str, object]) -
     return await json_response(call, Rows(entries, dict, head=head, name="Instances"))
 
 
-async def _omitted_suspects(call: Call, type_: int | None) -> Response:
+async def _omitted_suspects(
+    call: Call, explainer: DnsExplainer, service: str, type_: int | None
+) -> Response:
     omitted = {}
     if call.components.view.suspects.avoided:  # The web UI polls this, and there rarely are any.
-        found = await dns_explainer(call).explain(call.rest, call.param("tag") or None, type_)
+        found = await explainer.explain(service, call.param("tag") or None, type_)
         if found.routed is None or result_filter_of(call).policy(found.routed.policy):
             reasons = SUSPECTED, UNREACHED
             omitted = {row: one for row, one in found.local.items() if one.other in reasons}

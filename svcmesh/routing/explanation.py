@@ -11,6 +11,7 @@ from typing import Final
 from msgspec import Struct
 
 from dnsserver.instances import ServiceAnswer
+from dnsserver.names import CONNECT
 from dnsserver.pool import ServicePool
 from dnsserver.suspects import may_omit
 from svcmesh.acl.authorizer import Authorizer
@@ -101,7 +102,7 @@ class DnsExplainer:
         if policy is None:
             found = Explanation(None, {}, [])
             rows = await self._router.select(selector, self._caller.authorizer)
-            if reason := name_reason(service):
+            if reason := name_reason(service.removeprefix(CONNECT)):
                 found.local.update(dict.fromkeys(rows, Verdict(False, other=reason)))
             else:
                 await run_sliced(self._add_local(found, rows, "", type_))
@@ -179,6 +180,7 @@ class DnsExplainer:
     def _add_excluded(self, found: Explanation, rows: Rows, name: Selector) -> Generator[None]:
         """Add the verdicts on the instances among `rows` that nothing has selected."""
         routed, only_passing = found.routed, self._router.only_passing
+        unnamable = name_reason(name.service.removeprefix(CONNECT))
         for row in rows:
             yield
             if row in found.local or not row.is_shown:
@@ -194,7 +196,7 @@ class DnsExplainer:
                 checks=checks,
                 policy=policy_reason(routed, self._router.datacenter, row) if routed else "",
                 acls=self._acl_reason(row),
-                other=f"it has no tag {name.tag}" if lacks_tag else name_reason(name.service),
+                other=f"it has no tag {name.tag}" if lacks_tag else unnamable,
             )
 
     def _acl_reason(self, row: ServiceRow) -> str:

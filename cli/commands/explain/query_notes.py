@@ -26,7 +26,7 @@ def query_notes(name: QueryName, verdicts: Verdicts) -> Iterator[str]:
         asked = ", ".join(remote["Candidates"]) if is_stored_here else name.datacenter
         yield f"DNS has no result from {asked or 'other datacenters'}: {remote['Error']}"
     elif remote["Datacenter"]:
-        yield _describe_source(remote)
+        yield describe_source(remote)
     elif is_stored_here:
         yield _describe_empty_failover(service, remote)
     for datacenter in remote.get("Unknown", ()):
@@ -38,7 +38,8 @@ def query_notes(name: QueryName, verdicts: Verdicts) -> Iterator[str]:
         )
 
 
-def _describe_source(remote: Json) -> str:
+def describe_source(remote: Json) -> str:
+    """Say which datacenter has answered, and whether its result is stale."""
     origin = "The query has failed over to" if remote["Failovers"] else "The answer comes from"
     source = f"{origin} {remote['Datacenter']}."
     if remote["StaleSeconds"] is None:

@@ -1,22 +1,19 @@
 """`svcmesh resolve`: queries the agent's DNS and explains why instances are excluded."""
 
 import socket
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
-from dnsserver import NodeAnswer, ServiceAnswer
 from dnsserver.labels import encode_name, split_labels
 from dnsserver.names import CONNECT, Name, NodeName, QueryName, ServiceName, as_service
 from dnsserver.records import AAAA, CNAME, NOERROR, NXDOMAIN, RCODE_NAMES, SERVFAIL, A
-from svcmesh.catalog.view.health import is_served
 from svcmesh.lib.domains import display_domain
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
-from svcmesh.routing.reasons import DNS_CREDENTIAL, address_reason, check_reason, has_ip_address
+from svcmesh.routing.reasons import DNS_CREDENTIAL
 
 from ...client import (
     CLIENT,
@@ -28,16 +25,26 @@ from ...client import (
     failing,
     get_agent_self,
 )
-from ...dns_names import full_name, is_remote, parse_dns_name
+from ...dns_names import full_name, is_in_domains, is_remote, parse_dns_name
 from ...errors import ApiError, CommandError
 from ...flags import command
+from ...hosts import is_loopback
 from ...output import echo_lines
 from ...tables import FORMAT, show, table
 from ..routing import describe_policy
+from .dns_answer import DnsAnswer
+from .instances import (
+    REMOTE_TIMEOUT_S,
+    Instance,
+    datacenter_query,
+    fetch_entries,
+    from_verdict,
+    merge_instances,
+)
 from .other_datacenters import remote_instance_notes
-from .query_notes import query_notes
+from .query_notes import describe_source, query_notes
 from .unknown_names import describe_unexplained_query, refusal, reject_datacenter_flag
-from .verdicts import Verdicts, fetch_verdicts
+from .verdicts import Verdicts, fetch_service_verdicts, fetch_verdicts
 
 if TYPE_CHECKING:
     from dnslib import DNSRecord
@@ -49,25 +56,10 @@ ACL_ADVICE: Final = (
     "DNS queries use the agent's ACL token for DNS, not yours. It needs read access to services "
     "and nodes: `svcmesh acl set-agent-token dns SECRET`."
 )
-REMOTE_TIMEOUT_S: Final = 5.0
-"""How long to wait for another datacenter's catalog, whose servers may have gone silent."""
 UNEXPLAINED_POLICY: Final = (
     "The name has a routing policy, which this agent cannot explain. The list of instances "
     "ignores the policy."
 )
-
-
-@dataclass(frozen=True, slots=True)
-class Instance:
-    """An instance of the queried service. `reasons` says why DNS excludes it, if it does."""
-
-    node: str
-    service_id: str
-    where: str
-    is_answered: bool
-    reasons: tuple[str, ...]
-    is_hidden: bool
-    """Whether ACLs are one of the reasons."""
 
 
 @dataclass(slots=True)
@@ -90,6 +82,7 @@ def resolve(args: tuple[str, ...], client: Client = CLIENT, as_json: bool = FORM
     address. For a service or prepared query, the output lists every instance and the reasons why
     any are excluded. If the name has a routing policy, it also shows the step in effect and each
     target's share. If another datacenter answers, a note names it and says if its result is stale.
+    A Consul agent does not explain its answers, so its instances are compared with the response.
 
     The query uses TCP, which has the largest response size limit. It counts in `svcmesh lookups`,
     but the command's HTTP requests do not. The response is for the agent's ACL token for DNS, and
@@ -130,6 +123,9 @@ def print_resolution(client: Client, args: Sequence[str], *, as_json: bool) -> b
         notes += _routing_notes(routing, reply.q.qtype)
     else:
         notes += _notes(parsed_name, instances, status, settings)
+    is_malformed = not isinstance(parsed_name, NodeName) and as_service(parsed_name) is None
+    if is_malformed and status == "NXDOMAIN" and is_in_domains(name, settings):
+        notes.append(f"The name of a service has the form NAME.service.{domain.removesuffix('.')}.")
     found = {
         "Name": name,
         "Type": type_,
@@ -162,9 +158,8 @@ def _explain(client: Client, name: Name | None, reply: "DNSRecord", settings: Js
         if isinstance(subject, QueryName):
             return _explain_query(client, subject, reply)
         if isinstance(subject, ServiceName):
-            found = _explain_service(client, subject, reply, settings)
-        else:
-            found = Explained(notes=[*_node_notes(client, subject, reply, settings)])
+            return _explain_service(client, subject, reply, settings, datacenter)
+        found = Explained(notes=[*_node_notes(client, subject, reply, settings)])
     except ApiError as error:
         if not (datacenter or isinstance(error, HttpStatusError)):
             raise
@@ -193,7 +188,7 @@ def _explain_query(client: Client, name: QueryName, reply: "DNSRecord") -> Expla
     if verdicts is None:
         has_query, note = describe_unexplained_query(client, name)
         return Explained(notes=[note], has_query=has_query)
-    instances = [_explained_instance(one) for one in verdicts.instances]
+    instances = [from_verdict(one) for one in verdicts.instances]
     notes = [*query_notes(name, verdicts)]
     if any(one["HiddenByACLs"].startswith(DNS_CREDENTIAL) for one in verdicts.instances):
         notes.append(ACL_ADVICE)
@@ -204,21 +199,35 @@ def _explain_query(client: Client, name: QueryName, reply: "DNSRecord") -> Expla
 
 
 def _explain_service(
-    client: Client, name: ServiceName, reply: "DNSRecord", settings: Json
+    client: Client, name: ServiceName, reply: "DNSRecord", settings: Json, datacenter: str | None
 ) -> Explained:
+    """Explain a service's name. `datacenter` is the one in the name, unless it is the local one."""
     policy = _routing(client, name)
-    verdicts = fetch_verdicts(client, name, _address_type(reply))
-    if verdicts is None:
-        address_type = reply.q.qtype if _address_type(reply) else None
-        instances = _listed_instances(client, name, address_type, settings)
-        notes = [UNEXPLAINED_POLICY] if policy else []
-    else:
-        instances, notes = [_explained_instance(one) for one in verdicts.instances], []
-        if policy and verdicts.policy:
-            notes += _token_notes(policy, verdicts) if settings.get("ACLsEnabled") else ()
-            return Explained(instances, notes, routing=policy)
-    notes += _existence_notes(client, name, instances, reply.header.rcode, settings)
-    return Explained(instances, notes)
+    verdicts = fetch_service_verdicts(client, name, _address_type(reply))
+    received = [] if verdicts is None else verdicts.instances
+    found = Explained([from_verdict(one) for one in received])
+    if policy and verdicts is not None and verdicts.policy:
+        found.notes += _token_notes(policy, verdicts) if settings.get("ACLsEnabled") else ()
+        return replace(found, routing=policy)
+    remote = None if verdicts is None else verdicts.remote
+    if remote and remote["StaleSeconds"] is not None:
+        return replace(found, notes=[describe_source(remote)])
+    if remote and remote["Error"]:
+        found.notes.append(f"DNS has no result: {remote['Error']}.")
+    if verdicts is None or remote:
+        try:
+            entries = fetch_entries(client, name, only_passing=settings["DNSOnlyPassing"])
+        except ApiError as error:
+            if verdicts is None:
+                raise
+            found.notes += _failure_notes(error, datacenter, has_answer=bool(reply.rr))
+            return found
+        answer = DnsAnswer(reply, settings["DNSARecordLimit"], may_be_split=bool(policy))
+        found.instances = merge_instances(entries, verdicts, answer)
+        found.notes += [UNEXPLAINED_POLICY] if policy and verdicts is None else []
+    found.notes += _existence_notes(client, name, found.instances, reply.header.rcode, settings)
+    found.notes += [f"The answer comes from {datacenter}."] if datacenter and reply.rr else []
+    return found
 
 
 def _question(client: Client, args: Sequence[str], domain: str, settings: Json) -> tuple[str, str]:
@@ -247,18 +256,11 @@ def _dns_address(urls: Sequence[str], api_host: str) -> tuple[str, int]:
         address = ip_address(host)
         if address.is_unspecified:
             return api_host, port
-        if not address.is_loopback or _is_loopback(api_host):
+        if not address.is_loopback or is_loopback(api_host):
             return host, port
     if not urls:
         raise CommandError("The agent does not serve DNS: its DNS port is disabled")
     raise CommandError(f"The agent serves DNS only on loopback ({urls[0]}): run this on its host")
-
-
-def _is_loopback(host: str) -> bool:
-    try:
-        return ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 def _query_dns(host: str, port: int, name: str, type_: str) -> "DNSRecord":
@@ -288,17 +290,6 @@ def _type_name(number: int) -> str:
     return str(QTYPE.get(number))
 
 
-def _explained_instance(one: Json) -> Instance:
-    return Instance(
-        ".".join(filter(None, (one["Node"], one["Datacenter"]))),
-        one["ServiceID"],
-        join_host_port(one["Address"], one["Port"]),
-        one["Answered"],
-        tuple(one["Reasons"]),
-        bool(one["HiddenByACLs"]),
-    )
-
-
 def _routing(client: Client, name: ServiceName) -> Json:
     """Return the name's routing policy with its status, or None if it has no readable one."""
     if name.datacenter or name.service.startswith(CONNECT):
@@ -310,93 +301,6 @@ def _routing(client: Client, name: ServiceName) -> Json:
         return None
 
 
-def _datacenter_query(name: ServiceName | NodeName) -> list[tuple[str, str]]:
-    # Without `leader`, `discovery_max_stale` would hide that the datacenter is unreachable.
-    return [("dc", name.datacenter), ("leader", "")] if name.datacenter else []
-
-
-def _listed_instances(
-    client: Client, name: ServiceName, address_type: int | None, settings: Json
-) -> list[Instance]:
-    """Explain a name that the agent has no verdicts for, from the list of its instances.
-
-    These are the names in other datacenters and those of the service mesh, to which no routing
-    policy applies.
-    """
-    query = _datacenter_query(name)
-    kind = "connect" if name.service.startswith(CONNECT) else "service"
-    service = path_segment(name.service.removeprefix(CONNECT))
-    path = f"/v1/health/{kind}/{service}"
-    entries = client.read(path, [*query, ("uncounted", "")], timeout_s=REMOTE_TIMEOUT_S).value
-    is_local = name.datacenter in (None, "", settings.get("Datacenter"))
-    hidden = _hidden_by_acls(client, entries) if is_local and settings.get("ACLsEnabled") else {}
-    listed = [
-        (
-            _listed_instance(entry, name.tag, settings["DNSOnlyPassing"], hidden),
-            _addresses(entry["Node"], entry["Service"]),
-        )
-        for entry in entries
-    ]
-    has_ip = any(one.is_answered and has_ip_address(addresses) for one, addresses in listed)
-    return [
-        replace(one, is_answered=False, reasons=(reason,))
-        if one.is_answered
-        and (reason := address_reason(addresses, address_type, others_have_ip=has_ip))
-        else one
-        for one, addresses in listed
-    ]
-
-
-def _hidden_by_acls(client: Client, entries: Json) -> dict[tuple[str, str], str]:
-    """Ask the agent why ACLs hide instances from DNS. Return the reasons by node and service ID."""
-    hidden: dict[tuple[str, str], str] = {}
-    for name in {entry["Service"]["Service"] for entry in entries}:
-        # Without an explanation, `_existence_notes` still names ACLs as a possible cause.
-        with suppress(ApiError):
-            found = client.get(f"/v1/agent/why/service/{path_segment(name)}", [("by-name", "")])
-            for one in found["Instances"]:
-                hidden[one["Node"], one["ServiceID"]] = one.get("HiddenByACLs", "")
-    return hidden
-
-
-def _listed_instance(
-    entry: Json, tag: str | None, only_passing: bool, hidden: Mapping[tuple[str, str], str]
-) -> Instance:
-    node, service = entry["Node"], entry["Service"]
-    reasons = [
-        check_reason(check["CheckID"], check["Status"], check.get("Output") or "")
-        for check in entry["Checks"]
-        if not is_served(check["Status"], only_passing=only_passing)
-    ]
-    if tag is not None and tag not in map(str.lower, service["Tags"] or ()):
-        reasons.append(f"it has no tag {tag}")
-    if denial := hidden.get((node["Node"], service["ID"])):
-        reasons.append(denial)
-    where = join_host_port(service["Address"] or node["Address"], service["Port"])
-    return Instance(node["Node"], service["ID"], where, not reasons, tuple(reasons), bool(denial))
-
-
-def _addresses(node: Json, service: Json) -> ServiceAnswer:
-    service_addresses = {
-        key: tagged["Address"] for key, tagged in (service.get("TaggedAddresses") or {}).items()
-    }
-    node_addresses = node.get("TaggedAddresses") or {}
-    return ServiceAnswer(
-        NodeAnswer(
-            node["Node"],
-            node["Address"],
-            lan_ipv4=node_addresses.get("lan_ipv4", ""),
-            lan_ipv6=node_addresses.get("lan_ipv6", ""),
-        ),
-        service["Service"],
-        service["Address"],
-        service["Port"],
-        1,
-        lan_ipv4=service_addresses.get("lan_ipv4", ""),
-        lan_ipv6=service_addresses.get("lan_ipv6", ""),
-    )
-
-
 def _existence_notes(
     client: Client, name: ServiceName, instances: Sequence[Instance], rcode: int, settings: Json
 ) -> Iterator[str]:
@@ -404,7 +308,8 @@ def _existence_notes(
     has_acls, service = bool(settings.get("ACLsEnabled")), name.service.removeprefix(CONNECT)
     if instances or rcode == SERVFAIL:
         is_missing = rcode == NXDOMAIN
-        if has_acls and any(one.is_hidden or (is_missing and one.is_answered) for one in instances):
+        is_hidden = any(one.is_hidden or (is_missing and one.is_answered) for one in instances)
+        if has_acls and is_hidden:
             yield ACL_ADVICE
     elif has_acls and (denied := refusal(client, "service", service)):
         yield denied
@@ -425,7 +330,7 @@ def _node_notes(
     has_acls, is_missing = settings.get("ACLsEnabled"), reply.header.rcode == NXDOMAIN
     node = None
     if name.datacenter or (has_acls and is_missing):
-        query = _datacenter_query(name)
+        query = datacenter_query(name)
         path = f"/v1/catalog/node/{path_segment(name.node)}"
         node = client.read(path, query, timeout_s=REMOTE_TIMEOUT_S).value
     if not is_missing:

@@ -6,6 +6,8 @@
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec.structs import replace
+
 from dnsserver.names import CONNECT, QueryName, ServiceName
 from svcmesh.lib.golang.urls import path_segment
 
@@ -26,7 +28,7 @@ class Verdicts:
     fails_over: bool
     """Whether a prepared query has a failover, and no local instance to return."""
     remote: Json
-    """The outcome of a prepared query in other datacenters, if the agent reports one."""
+    """The outcome of the lookup in other datacenters or on the Consul servers, if DNS makes one."""
     is_filtered: bool
     """Whether ACLs hide instances from the caller."""
 
@@ -36,29 +38,28 @@ def fetch_verdicts(
 ) -> Verdicts | None:
     """Return the verdicts for responses of type A or AAAA, or by default for those of any type.
 
-    Return None if the agent has none: for a service in another datacenter, the service mesh, or a
-    query that is unknown or that the token cannot read.
+    Return None if the agent has none: it is a Consul agent, it is in coexistence mode or too old
+    for this form of name, or a query is unknown or unreadable.
 
     Raises:
         ApiError: The agent refused the request, or its catalog is incomplete.
     """
     query = [("type", address_type)] if address_type else []
-    is_elsewhere = is_remote(client, name)
+    query += [] if name.datacenter is None else [("stored-in", name.datacenter)]
+    is_mesh_name = isinstance(name, ServiceName) and name.service.startswith(CONNECT)
     if isinstance(name, QueryName):
         path = f"query/{path_segment(name.query)}"
-        query += [("stored-in", name.datacenter or "")] if is_elsewhere else []
-    elif is_elsewhere or name.service.startswith(CONNECT):
-        return None
     else:
-        path = f"dns/{path_segment(name.service)}"
+        path = f"dns/{path_segment(name.service.removeprefix(CONNECT))}"
         query += [("tag", name.tag)] if name.tag else []
         query += [("direct", "")] if name.datacenter else []
+        query += [("connect", "")] if is_mesh_name else []
     try:
         found, response = client.exchange("GET", f"/v1/agent/why/{path}", query)
     except NotFoundError:
-        return None  # Consul and agents in coexistence mode have no verdicts either.
-    if is_elsewhere and "Remote" not in found:
-        return None  # Release 1.7.0 ignores `?stored-in`.
+        return None
+    if "Remote" not in found and (is_mesh_name or is_remote(client, name)):
+        return None  # An older agent has ignored `?connect` or `?stored-in`.
     has_answer = any(one["Answered"] and not one["Datacenter"] for one in found["Instances"])
     return Verdicts(
         service=found["Service"] if isinstance(name, QueryName) else name.service,
@@ -69,3 +70,12 @@ def fetch_verdicts(
         remote=found.get("Remote"),
         is_filtered=bool(response.header(FILTERED_HEADER)),
     )
+
+
+def fetch_service_verdicts(client: Client, name: ServiceName, address_type: str) -> Verdicts | None:
+    """Like `fetch_verdicts`, but also get the verdicts of an agent in coexistence mode."""
+    verdicts = fetch_verdicts(client, name, address_type)
+    if verdicts is None and name.datacenter is None:
+        # Such an agent explains a name only with `?stored-in`, whose empty value is its datacenter.
+        return fetch_verdicts(client, replace(name, datacenter=""), address_type)
+    return verdicts

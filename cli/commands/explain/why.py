@@ -195,17 +195,19 @@ def _explain_while_syncing(client: Client, name: str, *, is_node: bool) -> Json:
 
 
 def _explain_dns_name(client: Client, name: str, parsed: ServiceName | QueryName) -> Json:
-    if is_remote(client, parsed):
-        return None
+    is_mesh_name = isinstance(parsed, ServiceName) and parsed.service.startswith(CONNECT)
+    if is_mesh_name or is_remote(client, parsed):
+        return None  # Scripts expect the fields of `resolve` for these names.
     try:
         verdicts = fetch_verdicts(client, parsed)
     except ForbiddenError:
         raise
     except HttpStatusError:
         verdicts = None  # The catalog is incomplete, which both fallbacks report.
-    if verdicts is None:
+    # In coexistence mode, a service's verdicts lack the instances that Consul excludes.
+    if verdicts is None or (verdicts.remote and isinstance(parsed, ServiceName)):
         match parsed:
-            case ServiceName(service, None, None) if not service.startswith(CONNECT):
+            case ServiceName(service, None, None):
                 return _explain_literal(client, service, is_node=False, is_service=True)
             case QueryName(query) if denied := refusal(client, "query", query):
                 raise CommandError(denied)
@@ -219,7 +221,9 @@ def _explain_dns_name(client: Client, name: str, parsed: ServiceName | QueryName
     if not (found["Instances"] or "Former" in found):
         if verdicts.policy:
             return None  # `resolve` shows the state of each target, also in other datacenters.
-        unknown = f'No current or former service named "{verdicts.service}" is known'
+        unknown = (
+            f'No current or former service named "{verdicts.service}" is known in this datacenter'
+        )
         if verdicts.is_filtered:
             unknown = f"Your ACL token cannot read the instances of service {verdicts.service}"
         if isinstance(parsed, QueryName):
@@ -277,7 +281,10 @@ def _fetch_explanation(client: Client, name: str, *, is_node: bool, is_service: 
             return service
         if is_node or isinstance(error, ForbiddenError):
             raise
-    raise CommandError(f'No current or former service, instance or member named "{name}" is known')
+    raise CommandError(
+        f'No current or former service, instance or member named "{name}" is known '
+        "in this datacenter"
+    )
 
 
 def _former_report(name: str, found: dict[str, Json]) -> Iterator[str]:

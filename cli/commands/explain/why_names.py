@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
+from dnsserver.addresses import pack_address
 from dnsserver.names import QueryName, ServiceName
 from svcmesh.catalog.tag_checks import parse_tag_result
 from svcmesh.lib.golang.urls import path_segment
@@ -46,7 +47,7 @@ def explain_name(
         notes = _policy_notes(verdicts) if verdicts.policy else _tag_notes(parsed.tag, instances)
     return found | {
         "Summary": _summary(name, verdicts),
-        "Notes": [*notes],
+        "Notes": [*notes, *_alias_notes(name, verdicts)],
         "Service": verdicts.service,
         "Instances": instances,
         "Problems": problems,
@@ -108,6 +109,16 @@ def _tag_notes(tag: str | None, instances: list[Json]) -> Iterator[str]:
     tags = sorted({each.lower() for one in instances for each in one.get("Tags") or ()})
     if tag and tags and tag not in tags:
         yield f"The instances have these tags: {join_truncated(tags, TAGS_SHOWN)}."
+
+
+def _alias_notes(name: str, verdicts: Verdicts) -> Iterator[str]:
+    """Yield a note if DNS returns a CNAME, because the verdicts say nothing about its target."""
+    addresses = [one["Address"] for one in verdicts.instances if one["Answered"]]
+    if addresses and not any(map(pack_address, addresses)):
+        yield (
+            "DNS returns a host name, which may not resolve itself. To follow it, run "
+            f"`svcmesh resolve {name.removesuffix('.')}`."
+        )
 
 
 def _answering_datacenters(verdicts: Verdicts) -> str:

@@ -1,13 +1,23 @@
 """The verdicts of DNS in `/v1/agent/why/...`, and the warnings about shares that do not hold."""
 
+import asyncio
+from typing import Any
+
 import pytest
 
 from cli.commands.explain.why import service_report
-from dnsserver import NodeAnswer, ServiceAnswer
+from dnsserver import NodeAnswer, RemoteLookupFailure, ServiceAnswer
 from dnsserver.pool import ServicePool
 from svcmesh.acl.authorizer import EVERYTHING
-from svcmesh.catalog.records import CheckRecord, NodeRecord, QueryRecord, ServiceRecord
+from svcmesh.catalog.records import (
+    CheckRecord,
+    MeshServiceRecord,
+    NodeRecord,
+    QueryRecord,
+    ServiceRecord,
+)
 from svcmesh.catalog.replica.changes import ExternalNode
+from svcmesh.routing.remote import LastKnown
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
@@ -151,6 +161,105 @@ async def test_agent_gives_no_verdicts_while_dns_uses_the_catalog_of_consul(
 ) -> None:
     monkeypatch.setattr("svcmesh.api.why_dns.uses_consul_catalog", lambda _: True)
     assert (await client.get("/v1/agent/why/dns/web")).status == 404
+
+
+class RemoteCache:
+    """DNS's cache, with one instance of `web` on the node `far`."""
+
+    def __init__(self, failure: RemoteLookupFailure | None = None, stale_s: float = 0) -> None:
+        self._failure, self._stale_s, self.asked = failure, stale_s, list[object]()
+        self._pool = ServicePool.of(
+            [ServiceAnswer(NodeAnswer("far", "10.2.0.1"), "web", "", 80, 1)], None
+        )
+
+    def service(self, *name: object) -> object:
+        self.asked.append(name)
+        return self._failure or self._pool
+
+    def live_service(self, _: object) -> object:
+        return RemoteLookupFailure.UNREACHABLE if self._stale_s else self._pool
+
+    def last_known(self, _: object) -> LastKnown:
+        return LastKnown(self._pool, asyncio.get_running_loop().time() - self._stale_s)
+
+
+@pytest.mark.parametrize(
+    ("cache", "stale_s", "error"),
+    [
+        (RemoteCache(), None, ""),
+        (RemoteCache(stale_s=600), pytest.approx(600, abs=60), ""),
+        (RemoteCache(RemoteLookupFailure.UNKNOWN), None, "dc2 is not a known datacenter"),
+        (RemoteCache(RemoteLookupFailure.UNREACHABLE), None, "dc2 did not answer the lookup"),
+    ],
+)
+async def test_remote_name_is_explained_from_the_cache_of_dns(client, agent, cache, stale_s, error):
+    agent.dns_remote_services = cache
+    found = (await client.get("/v1/agent/why/dns/Web?stored-in=DC2&tag=Blue")).json
+    assert cache.asked == [("dc2", "web", "blue")]
+    assert (found["Remote"]["StaleSeconds"], found["Remote"]["Error"]) == (stale_s, error)
+    assert [one["Answered"] for one in found["Instances"]] == ([] if error else [True])
+    assert (await client.get("/v1/agent/why/dns/web?stored-in=dc2&suspected")).status == 400
+
+
+@pytest.mark.parametrize("is_coexisting", [False, True])
+@pytest.mark.parametrize("datacenter", ["", "DC1"])
+async def test_local_datacenter_is_remote_only_in_coexistence_mode(
+    client, agent, monkeypatch, datacenter, is_coexisting
+):
+    monkeypatch.setattr("svcmesh.api.why_dns.uses_consul_catalog", lambda _: is_coexisting)
+    agent.dns_remote_services = RemoteCache()
+    add_node(agent, "near", "10.0.0.1")
+    set_policy(agent.view, "web", "other=1")
+    found = (await client.get(f"/v1/agent/why/dns/web?stored-in={datacenter}")).json
+    returned = [one["Node"] for one in found["Instances"] if one["Answered"]]
+    assert (returned, bool(found["Remote"])) == (
+        ["far" if is_coexisting else "near"],
+        is_coexisting,
+    )
+
+
+@pytest.mark.parametrize(
+    "parameters",
+    [
+        *("", "tag=blue", "type=A", "direct", "suspected", "connect", "connect&suspected"),
+        *("stored-in=", "stored-in=dc2", "stored-in=dc2&connect"),
+    ],
+)
+async def test_every_parameter_shows_only_instances_that_the_token_can_read(
+    monkeypatch, parameters
+):
+    rules = {"all": "service:r:* node:r:*", "no-service": "node:r:*", "no-node": "service:r:*"}
+    agent = agent_with_acls(Tokens(rules), 'default_policy = "deny"')
+    monkeypatch.setattr("svcmesh.api.common.explanations._dns_authorizer", lambda _: EVERYTHING)
+    agent.dns_remote_services = RemoteCache(stale_s=600)
+    for name in "a", "b":
+        agent.change(ExternalNode(name), NodeRecord(name, "10.0.0.1", "dc1"))
+        agent.change(
+            ExternalNode(name), MeshServiceRecord(name, "web", ("blue",), 80, stands_for="web")
+        )
+    agent.view.suspects.update("a", is_suspected=True)
+    async with serving(agent) as api:
+
+        async def explain(secret: str, name: str) -> Any:
+            return (
+                await call_as(api, secret, "GET", f"/v1/agent/why/dns/{name}?{parameters}")
+            ).json
+
+        assert (await explain("all", "web"))["Instances"]
+        assert (await explain("no-node", "web"))["Instances"] == []
+        hidden = await explain("no-service", "web")
+        assert hidden == await explain("no-service", "never-existed")
+        assert hidden["Instances"] == []
+        assert (hidden.get("Remote") or {}).get("StaleSeconds") is None
+
+
+async def test_mesh_name_has_only_mesh_instances_and_follows_no_policy(client, agent):
+    name = "w" * 63
+    agent.change(ExternalNode("a"), NodeRecord("a", "10.0.0.1", "dc1"))
+    agent.change(ExternalNode("a"), MeshServiceRecord("native", name, port=80, stands_for=name))
+    agent.change(ExternalNode("a"), ServiceRecord("plain", name, port=81))
+    set_policy(agent.view, name, "other=1")
+    assert await reasons(client, f"{name}?connect") == {"native": []}
 
 
 async def test_split_between_address_families_is_reported(client: Client, agent: FakeAgent) -> None:
