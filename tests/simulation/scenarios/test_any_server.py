@@ -34,17 +34,12 @@ def register_with_a_full_disk(agent):
     agent.disk_error = 0
 
 
-def fail_over_to_the_nearest(agent):
-    query = {"Service": {"Service": "none", "Failover": {"NearestN": 1}}}
-    agent.http("GET", f"query/{agent.post('query', query)['ID']}/execute")
-
-
 REQUESTS = {
     RunQuery: get("kv/color"),
     GetRaftStatus: get("status/peers"),
     OpenSnapshot: get("snapshot?stale"),
     ListPlaces: get("catalog/datacenters"),
-    ListDistances: fail_over_to_the_nearest,
+    ListDistances: get("query/nearest/execute"),
     ListGlobalServices: get("catalog/services?global"),
     GetDcHealth: get("agent/doctor"),
     ListFailingClients: get("agent/doctor"),
@@ -93,6 +88,8 @@ def test_every_request_passes_each_hung_server_within_a_second(cluster):
     *servers, c1 = cluster.start("s1 s2 s3 c1", secure=True)
     token = servers[0].put("acl/token", {})["SecretID"]
     servers[0].post("query", {"Name": "db", "Service": {"Service": "db"}, "Token": token})
+    nearest = {"Service": "none", "Failover": {"NearestN": 1}}
+    servers[0].post("query", {"Name": "nearest", "Service": nearest})
     cluster.advance(3)
 
     for rpc in REQUESTS:
