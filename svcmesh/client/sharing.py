@@ -249,9 +249,15 @@ def _agent_identity(agent: ApiConnection) -> tuple[object, ...]:
     if agent.socket_path:
         return (os.path.realpath(agent.socket_path),)
     host = "127.0.0.1" if agent.host in ("localhost", "::1", "0.0.0.0") else agent.host  # noqa: S104 -- not bound
-    network = 0
-    if host.startswith("127."):
-        # Containers that share a directory may still have separate loopback interfaces.
-        with suppress(OSError):
-            network = os.stat("/proc/thread-self/ns/net").st_ino
-    return host, agent.port, agent.path, network
+    # Containers that share a directory may still have separate loopback interfaces.
+    return host, agent.port, agent.path, _network_namespace() if host.startswith("127.") else 0
+
+
+def _network_namespace() -> int:
+    """Return the number of this thread's network namespace, or 0 if the kernel has none."""
+    try:
+        first, second = (os.stat("/proc/thread-self/ns/net").st_ino for _ in range(2))
+    except OSError:
+        return 0
+    # Some versions of gVisor make up a new number each time.
+    return first if first == second else 0

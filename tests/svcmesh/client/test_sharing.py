@@ -1,12 +1,14 @@
 """Registrations that several holders share, in one process and across processes."""
 
 import asyncio
+import itertools
 import os
 import subprocess
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -213,3 +215,13 @@ def test_client_imports_without_posix_modules() -> None:
         "import svcmesh.client, svcmesh.testing"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_holders_share_on_a_kernel_without_stable_namespace_numbers(parent: Path) -> None:
+    numbers = (SimpleNamespace(st_ino=number) for number in itertools.count(1))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(os, "stat", lambda _: next(numbers))
+        one, two = (Holder(parse_address("127.0.0.1:1"), "a") for _ in range(2))
+    two.publish(PASSING)
+    assert one.others() == [PASSING]
+    two.close()
