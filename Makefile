@@ -135,13 +135,13 @@ rehearsal: $(INSTALLED)  ## Rehearse the manual's procedures and six failures un
 		DEBIAN_PROGRAMS='curl:curl haproxy:haproxy ip:iproute2 prometheus:prometheus strip:binutils systemd-analyze:systemd'
 	SVCMESH_REQUIRE_PROGRAMS=1 $(PYTEST) -m rehearsal --exitfirst --capture=no --verbose -k '$(STEPS)' tests/rehearsal
 
-.PHONY: test-platforms test-arm64 test-macos test-windows
+.PHONY: test-platforms test-arm64 test-macos test-windows test-gvisor
 PLATFORM_TOOLS := $(abspath $(VENV))/platforms
 # Runs a command with only a loopback interface, and ends all of its processes with it.
 ISOLATED := PATH=$$PATH:/usr/sbin unshare --net --pid --fork --kill-child --mount-proc sh -c 'ip link set lo up && "$$@"' sh
 
-test-platforms:  ## Test under QEMU, under Wine and on an imitation of macOS, in private namespaces. Needs root and micromamba.
-	@.ci/parts test-arm64 test-macos test-windows
+test-platforms:  ## Test under QEMU, Wine and gVisor, and on an imitation of macOS, in private namespaces. Needs root and micromamba.
+	@.ci/parts test-arm64 test-macos test-windows test-gvisor
 
 test-arm64 test-macos: export PATH := $(PATH):/usr/sbin
 
@@ -158,6 +158,10 @@ test-windows: $(INSTALLED)
 	@PYTHON=$(BIN)/python tests/platforms/install.sh wine $(PLATFORM_TOOLS)
 	$(ISOLATED) tests/platforms/wine.sh $(PLATFORM_TOOLS) -m pytest -rfEs -m platforms -o pythonpath= \
 		--confcutdir tests/platforms/windows tests/platforms/windows
+
+test-gvisor: $(INSTALLED) dig git
+	@tests/platforms/install.sh gvisor $(PLATFORM_TOOLS)
+	$(ISOLATED) $(BIN)/python -m tests.platforms.gvisor $(PLATFORM_TOOLS) .ci/beside-cluster quick
 
 simulations: $(INSTALLED)  ## Simulate pools of up to 5,000 members. Needs over an hour and 8 GB of memory.
 	$(BIN)/python -m bench.membership.simulations

@@ -16,6 +16,7 @@ from re import _parser as parser
 import pytest
 
 from tests.growth import FACTOR, RATIO_MAX, TRIALS, interrupted_if_stuck
+from tests.kernel_features import needs_cpu_clock
 
 ROOT = Path(__file__).parents[1]
 CHARS = 1000
@@ -138,6 +139,7 @@ def patterns_in(path, sources):
                     yield re.compile(text, sum(getattr(re, one[3:]) for one in flags)), method
 
 
+@needs_cpu_clock
 def test_no_pattern_in_the_source_is_worse_than_linear():
     packages = ("cli", "dnsserver", "gossip", "svcmesh")
     sources = {path: path.read_text() for one in packages for path in (ROOT / one).rglob("*.py")}
@@ -163,6 +165,7 @@ def test_no_pattern_in_the_source_is_worse_than_linear():
         (r"(?<!\s)\s++x", "search", False),
     ],
 )
+@needs_cpu_clock
 def test_slow_patterns_are_recognized(pattern, method, is_slow):
     # Further trials only rule out false alarms.
     trials = 1 if is_slow else TRIALS

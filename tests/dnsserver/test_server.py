@@ -21,6 +21,7 @@ from dnsserver import (
     ServerLimits,
 )
 from tests.dnsserver.fakes import FakeDirectory, decode, opt_record, query
+from tests.kernel_features import needs_pktinfo
 from tests.networks import OWN_ADDRESS, needs_ipv6
 
 LOOPBACK = ("127.0.0.1", 0)
@@ -130,6 +131,7 @@ async def test_server_listens_on_several_addresses() -> None:
         await server.close()
 
 
+@needs_pktinfo
 def test_wildcard_listener_responds_from_the_queried_address() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         [(_, source)] = await ask_udp(("127.0.0.2", address[1]), WEB)
@@ -139,6 +141,7 @@ def test_wildcard_listener_responds_from_the_queried_address() -> None:
 
 
 @needs_ipv6
+@needs_pktinfo
 def test_ipv6_wildcard_also_serves_ipv4() -> None:
     async def scenario(server: DnsServer, address: tuple[str, int]) -> None:
         [(response, source)] = await ask_udp(("127.0.0.2", address[1]), WEB)

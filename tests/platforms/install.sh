@@ -1,5 +1,5 @@
 #!/bin/bash
-# Usage: install.sh wine|qemu DIRECTORY   Unpacks the programs for one platform's tests into DIRECTORY, if they are missing.
+# Usage: install.sh wine|qemu|gvisor DIRECTORY   Unpacks the programs for one platform's tests into DIRECTORY, if they are missing.
 #
 # Nothing is installed in the system. In particular, no maintainer script runs, so QEMU registers no binfmt handler.
 set -euo pipefail
@@ -43,6 +43,10 @@ install_wine() {
 install_qemu() {
     unpack "$tools/qemu" bookworm amd64 qemu-user-static
     unpack "$tools/arm64-libc" bookworm arm64 libc6
+}
+
+install_gvisor() {
+    unpack "$tools/gvisor" bookworm amd64 runsc
 }
 
 "install_$1"

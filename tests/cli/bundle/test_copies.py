@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from cli.bundle.copies import delete_old_copies, is_copy
+from tests.kernel_features import needs_nofollow
 
 NAME = f"svcmesh-{'0a' * 16}"
 DAY_S = 86_400
@@ -37,6 +38,7 @@ def test_directory_with_another_name_is_kept(tmp_path: Path, name: str) -> None:
     assert not is_copy(other)
 
 
+@needs_nofollow
 def test_link_is_not_followed(tmp_path: Path) -> None:
     (tmp_path / NAME).symlink_to(unpack(tmp_path / "data"))
     delete_old_copies(tmp_path, now_utc=2 * DAY_S)

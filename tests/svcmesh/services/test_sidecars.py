@@ -11,6 +11,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.golang.json_fields import FieldError
 from svcmesh.services.definitions.services import ServiceDefinition, parse_service_definition
 from svcmesh.services.sidecars import Sidecars
+from tests.kernel_features import needs_bind_conflicts
 from tests.svcmesh.services.host import defined
 
 
@@ -70,6 +71,7 @@ async def test_ports_that_other_definitions_specify_are_skipped() -> None:
     assert ports(allocator(range(7, 12)), web("a"), web("b", Port=7, Proxy=upstream)) == [9, 7]
 
 
+@needs_bind_conflicts
 async def test_port_that_another_process_listens_on_is_skipped() -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]

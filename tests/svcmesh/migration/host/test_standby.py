@@ -14,6 +14,7 @@ from svcmesh.migration.host.handover import Go, Handover, LastCheckResult
 from svcmesh.migration.host.ports import PortError
 from svcmesh.migration.host.standby import StandbyAgent, takes_over
 from svcmesh.services.persistence import REGISTRATIONS, load_persisted
+from tests.kernel_features import needs_boot_id
 from tests.svcmesh.migration.host.recorded import CHECKS, NODE_ID, TOKEN, WORKER, write_consul_dir
 
 OTHER = WORKER | {"Service": WORKER["Service"] | {"ID": "late"}}
@@ -87,6 +88,7 @@ async def test_damaged_token_file_that_is_deleted_before_the_takeover_leaves_no_
     assert (tmp_path / "own/serf/local.keyring").exists()
 
 
+@needs_boot_id
 async def test_checks_start_with_their_last_consul_results(
     tmp_path: Path, gossip_port: socket.socket
 ) -> None:
