@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from dnslib import DNSRecord
 
 INSTANCES_MAX: Final = 1024
-"""Of a larger service, another datacenter returns a random subset."""
+"""Another datacenter returns a random subset of a service that has more instances."""
 RECORDS_MAX: Final = 200
 """A response with more records may have been cut to fit in 64 kB, even without the TC flag."""
 

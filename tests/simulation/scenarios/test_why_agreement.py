@@ -136,7 +136,7 @@ def restore(node):
 
 
 def disagreement(node, name, explanation):
-    """Return how the instances that an explanation includes differ from DNS's, or None."""
+    """Return how the instances that an explanation includes differ from the answer, or None."""
     included = [one for one in explanation["Instances"] if one["Answered"]]
     if "Answers" in explanation:  # This is the output of `resolve`, for A records.
         shown, record_type = [one["Address"].rpartition(":")[0] for one in included], "A"

@@ -1,4 +1,4 @@
-"""Which check gets which saved result after a restart or a crash."""
+"""Matching saved results to checks after a restart or a crash."""
 
 from asyncio import sleep
 from itertools import permutations

@@ -101,7 +101,7 @@ async def test_failure_of_the_agent_makes_no_other_instance_up(record, expected)
 
 @pytest.mark.parametrize("dirty_ms", [4, 6])
 @in_virtual_time
-async def test_registration_at_another_agent_replaces_the_orphan_for_good(dirty_ms):
+async def test_registration_at_another_agent_replaces_the_orphan_permanently(dirty_ms):
     cluster = Cluster()
     cluster.register("a")
     cluster.set_alive("a", False)
