@@ -46,12 +46,7 @@ def main():
         options = [f"--root={bundle}/state", "--ignore-cgroups", "--network=none", "--overlay"]
         runsc = [Path(tools, "gvisor/usr/bin/runsc"), *options, "run", f"--bundle={bundle}", "test"]
         # The output goes through a pipe, because gVisor would overwrite the beginning of a file.
-        streams = {
-            "stdin": subprocess.DEVNULL,
-            "stdout": subprocess.PIPE,
-            "stderr": subprocess.STDOUT,
-        }
-        with subprocess.Popen(runsc, **streams) as process:
+        with Popen(runsc, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT) as process:
             while data := process.stdout.read1():
                 os.write(1, data)
         return process.returncode
