@@ -10,6 +10,7 @@ import os
 import sys
 import tempfile
 from pathlib import Path
+from subprocess import DEVNULL, PIPE, STDOUT, Popen
 
 CAPABILITIES = [
     f"CAP_{name}"
