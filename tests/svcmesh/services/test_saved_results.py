@@ -36,6 +36,8 @@ either_stop = pytest.mark.parametrize("stop", ["stop", "crash"])
         ([UP], [TTL], []),
         ([TOLERANT, DOWN], [TOLERANT, DOWN], ["tolerant"]),
         ([TOLERANT, DOWN, UP], [DOWN, UP], ["up"]),
+        ([DOWN, TOLERANT, UP], [UP, DOWN], ["up"]),
+        ([UP], [UP, UP], ["up"]),
     ],
 )
 @in_virtual_time
