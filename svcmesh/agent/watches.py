@@ -55,6 +55,11 @@ class Watches:
         else:
             self._failed.pop(watch, None)
 
+    def stop_queries(self) -> None:
+        """Stop querying the HTTP API, which is about to stop serving. Running handlers continue."""
+        for task in self._running.values():
+            task.cancel()
+
     async def close(self) -> None:
         """Stop all watches and their running handlers."""
         await cancel_and_wait(self._running.values())

@@ -1,5 +1,6 @@
 """Signals that reach `svcmesh` before it is running, or while an agent exits."""
 
+import json
 import shutil
 import signal
 import socket
@@ -109,3 +110,25 @@ def test_agent_that_has_left_exits_with_0_despite_a_late_signal(tmp_path, closin
     with agent(tmp_path / "log", preamble) as process:
         assert process.wait(60) == 0
     assert "Traceback" not in (tmp_path / "log").read_text()
+
+
+SLOW_STOP = """
+import asyncio
+from svcmesh.net.rpc import RpcServer
+RpcServer.drain = lambda *_, **__: asyncio.sleep(3)
+"""
+
+
+@pytest.mark.slow
+def test_stopping_agent_logs_no_error_for_its_watches(tmp_path):
+    log, called, config = tmp_path / "log", tmp_path / "called", tmp_path / "agent.json"
+    watch = {"type": "services", "args": ["touch", str(called)]}
+    addresses = {"http": f"unix://{tmp_path}/s"}
+    config.write_text(json.dumps({"addresses": addresses, "watches": [watch]}))
+    with agent(
+        log, SLOW_STOP, "-http-port=8500", "-enable-local-script-checks", f"-config-file={config}"
+    ) as process:
+        wait_until(called.exists, what=log.read_text)
+        process.terminate()
+        assert process.wait(60) == 0
+    assert "[ERROR]" not in log.read_text()
