@@ -12,7 +12,7 @@ from svcmesh.cluster.lan.tags import wan_name
 from svcmesh.cluster.wan.wan_keys import KeyChange, WanKeysError
 from svcmesh.errors import UnknownMemberError
 from svcmesh.lib.golang.formats import decode_base64, error_list, parse_bool
-from svcmesh.lib.loop.write_steps import WriteSteps
+from svcmesh.lib.loop.write_steps import WriteSteps, allow_cancel
 from svcmesh.net.http.bodies import DECODE_FAILED, read_fields
 from svcmesh.net.http.messages import ApiError, Response
 from svcmesh.net.http.responses import empty_response, json_response
@@ -175,7 +175,7 @@ async def _run_on_wan(call: Call, change: KeyChange, reports: dict[str, KeyRepor
 async def _run_on_lan(call: Call, change: KeyChange) -> KeyReport:
     try:
         return await call.components.lan.pool.change_keys(
-            change.operation, change.key, relay_factor=change.relay_factor
+            change.operation, change.key, relay_factor=change.relay_factor, on_send=allow_cancel
         )
     except (StateError, TooLargeError) as error:
         raise ApiError(500, str(error)) from error
