@@ -4,6 +4,7 @@ from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.log import logger
 from tests.simulation.model import probes
 from tests.simulation.model.convergence import Inspection, NotConvergedError
+from tests.simulation.model.impatience import ImpatientClients
 from tests.simulation.model.workload import WATCHED_PATHS, KvClients, Watcher
 from tests.simulation.node import FAILED
 
@@ -20,6 +21,7 @@ class Observer:
     def __init__(self, state):
         self._state, self._cluster = state, state.cluster
         self._kv_clients = KvClients(state.cluster.nodes)
+        self._impatient = ImpatientClients(state.cluster.nodes)
         self._watchers = []
         for node in state.cluster.nodes:
             first, *paths = scheduler.rng.sample(WATCHED_PATHS, WATCHERS_PER_AGENT)
@@ -36,7 +38,7 @@ class Observer:
         grace_s = RESTORED_SESSION_S if self._state.had_restore else 0
         while not self._state.violations:
             now = self._cluster.now
-            self.run_clients(min(2 + (now - started_at) / 3, end_at - now))
+            self.run_clients(min(2 + (now - started_at) / 3, end_at - now), is_settling=True)
             is_last_try = self._cluster.now >= end_at
             for node in nodes:
                 if node.is_stopped:
@@ -69,7 +71,7 @@ class Observer:
             if watcher.path.startswith(("kv/", "session/")):
                 watcher.restart()
 
-    def run_clients(self, duration_s):
+    def run_clients(self, duration_s, *, is_settling=False):
         # Most wrong results follow an event closely, so the pauses start short.
         cluster = self._cluster
         end_at, pause_s = cluster.now + duration_s, max(0.01, self._state.quiet_s)
@@ -78,6 +80,7 @@ class Observer:
             pause_s *= 3
             for client in filter(None, (*self._watchers, self._kv_clients)):
                 client.poll()
+            self._impatient.poll(may_write=not is_settling)
             self.probe(scheduler.rng.choice([*cluster.nodes, *self._state.last_affected * 2]))
 
     def probe(self, node):

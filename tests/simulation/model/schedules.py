@@ -121,6 +121,7 @@ def random_schedule(seed):
                 steps += [*endings.pop(rng.randrange(len(endings))), wait()]
         checks = ["check running", "watch", "check"] if rng.random() < 0.3 else ["watch", "check"]
         steps += [*checks, "ask", "watch"]
+    steps.insert(-2, "restart_after_abandoned_writes")
     return "; ".join(with_wan_delays(steps, rng))
 
 
