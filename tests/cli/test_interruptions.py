@@ -1,4 +1,4 @@
-"""Commands whose operation can outlive them say so, and say how to check it."""
+"""An interrupted command warns that its operation may still complete, and how to check."""
 
 import signal
 import socket

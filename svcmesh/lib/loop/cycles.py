@@ -2,7 +2,7 @@
 
 A cycle that contains a frozen object is never collected (`gc_tuning.py`). Most cycles run through
 an error: its traceback refers to a frame, whose variables refer to the future that holds the error.
-`tests/simulation/scenarios/test_abandoned_requests.py` finds new ones.
+The simulated scenario `test_abandoned_requests` finds new ones.
 """
 
 import traceback

@@ -3,6 +3,7 @@ import asyncio
 import pytest
 
 from svcmesh.lib.loop.write_steps import abandon, allow_cancel, must_finish, several_steps
+from svcmesh.net.http.routing import Router
 
 STEPS = ["prepare", "first", "last", "confirm", "respond"]
 
@@ -75,3 +76,9 @@ async def test_must_finish_protects_nothing_outside_several_steps():
     assert not abandon(task)
     await asyncio.wait([task])
     assert task.cancelled()
+
+
+@pytest.mark.parametrize("method", ["PUT", "POST", "DELETE"])
+def test_writing_route_cannot_be_added_without_declaring_its_steps(method):
+    with pytest.raises(AssertionError, match="must declare its steps"):
+        Router().add(method, "/a", lambda _: None)
