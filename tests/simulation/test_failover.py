@@ -18,6 +18,9 @@ SCHEDULES = {
     "local server restarts while a link is down": (
         "fail link dc2; wait 8; fail servers dc1; repair dc1; wait 15"
     ),
+    "local server restarts while both links are down": (
+        "fail link dc2; wait 25; fail link dc3; wait 15; fail servers dc1; repair dc1; wait 5"
+    ),
 }
 START = "datacenters 1 0.04 0.2"
 

@@ -90,6 +90,8 @@ async def test_last_result_dates_from_the_silence_or_else_from_the_failure_of_it
     assert failed_at - 1 < world.names.last_known(WEB).reachable_at <= failed_at
     world.there.silent_since = lambda _: failed_at - 5
     assert world.names.last_known(WEB).reachable_at == failed_at - 5
+    world.there.silent_since = lambda _: clock()
+    assert world.names.last_known(WEB).reachable_at <= failed_at
 
 
 @in_virtual_time
