@@ -28,7 +28,7 @@ from svcmesh.dns.remote import RemoteNames
 from svcmesh.dns.remote_codec import LookupNode, LookupService
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import RpcError
-from svcmesh.net.rpc.token_context import TOKEN
+from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from tests.builders import new_remote_dns_endpoint, new_remote_names
 from tests.patience import until
 from tests.svcmesh.net.rpc.wire import RawMethods, handler_of, on_the_wire, raw
@@ -497,5 +497,23 @@ def test_callers_token_overrides_the_default_token() -> None:
             await found.fetch()
         await names.close()
         assert {"own", "of-web"} == {*asked}
+
+    run(scenario)
+
+
+def test_agent_without_acls_does_not_fill_its_cache_with_the_token_of_a_request() -> None:
+    async def scenario(names: RemoteNames, there: RemoteDatacenter) -> None:
+        asked: list[str | None] = []
+        call = there.call
+
+        async def noted(*args: Any, **more: Any) -> object:
+            asked.append(TOKEN.get())
+            return await call(*args, **more)
+
+        there.call = noted
+        TOKEN.set(ANONYMOUS)
+        await web(names)
+        await until(lambda: len(asked) == 2)
+        assert asked == [None, None]
 
     run(scenario)
