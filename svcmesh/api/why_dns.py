@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from dnsserver.directory import PendingLookup, RemoteLookupFailure
+from dnsserver.labels import NAME_BYTES_MAX
 from dnsserver.names import CONNECT
 from dnsserver.pool import ServicePool
 from dnsserver.records import AAAA, A
@@ -80,6 +81,8 @@ async def _why_remote_service(call: Call, name: RemoteName) -> Response:
     """Explain a name that DNS looks up on other servers, with the result from DNS's own cache."""
     if flag(call, "suspected"):
         raise ApiError(400, "?suspected applies only to the agent's own catalog")
+    if max(len(name.datacenter), len(name.service), len(name.tag or "")) > NAME_BYTES_MAX:
+        raise ApiError(400, "The service, tag or datacenter is too long for a DNS name")
     found, type_, acl_filter = Explanation(None, {}, []), _record_type(call), result_filter_of(call)
     remote: dict[str, object] = {
         "Datacenter": name.datacenter,

@@ -201,6 +201,16 @@ async def test_remote_name_is_explained_from_the_cache_of_dns(client, agent, cac
     assert (await client.get("/v1/agent/why/dns/web?stored-in=dc2&suspected")).status == 400
 
 
+@pytest.mark.parametrize(
+    "path", ["{}?stored-in=dc2", "web?stored-in=dc2&tag={}", "web?stored-in={}"]
+)
+async def test_name_that_is_too_long_for_dns_does_not_reach_its_cache(client, agent, path):
+    agent.dns_remote_services = cache = RemoteCache()
+    for length, status in (63, 200), (256, 400):
+        assert (await client.get(f"/v1/agent/why/dns/{path.format('x' * length)}")).status == status
+    assert len(cache.asked) == 1
+
+
 @pytest.mark.parametrize("is_coexisting", [False, True])
 @pytest.mark.parametrize("datacenter", ["", "DC1"])
 async def test_local_datacenter_is_remote_only_in_coexistence_mode(
