@@ -8,6 +8,7 @@ source, and is restored only for a check with the same digest.
 import hashlib
 import json
 from collections.abc import Iterable, Mapping
+from functools import cache
 from typing import Final, cast
 
 from msgspec import Struct
@@ -19,6 +20,9 @@ from svcmesh.services.persistence import LastState
 
 _BEST_FIRST: Final = (HealthStatus.PASSING, HealthStatus.WARNING, HealthStatus.CRITICAL)
 
+_fields_of: Final = cache(fields)
+"""`fields` evaluates a class's annotations in each call, which takes far longer than the hash."""
+
 
 def source_digest(check: CheckDefinition, former_source: CheckSource | None = None) -> str:
     """Return a digest of a check's service and tag, and of `former_source` or else its source.
@@ -28,7 +32,7 @@ def source_digest(check: CheckDefinition, former_source: CheckSource | None = No
     """
     source, settings = former_source or check.source, {}
     if not isinstance(source, Ttl):  # A heartbeat means the same whatever the TTL is.
-        for field in fields(cast(Struct, source)):
+        for field in _fields_of(type(cast(Struct, source))):
             if (value := getattr(source, field.name)) != field.default:
                 settings[field.encode_name] = value
     text = json.dumps([check.service_id, check.tag, source.TYPE, settings], sort_keys=True)
