@@ -245,7 +245,7 @@ class InstanceRegistry:
         """Return the name of another node whose agent has the instance, or ""."""
         for row in self._view.service(identity[0]):
             known = self._known.get(row)
-            is_match = known is not None and known.identity == identity
+            is_match = known is not None and known.identity == identity and known.is_registered
             if is_match and row.node.node_id != self._view.local_node_id:
                 return row.node.name
         return ""

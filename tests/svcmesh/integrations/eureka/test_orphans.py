@@ -161,3 +161,12 @@ async def test_leave_removes_an_orphan_at_once():
     assert (found.instances, [one["actionType"] for one in found.changes]) == ({}, ["DELETED"])
     await sleep(LEASE_S + 1)
     assert cluster.registry.version == found.version
+
+
+@in_virtual_time
+async def test_only_an_agent_that_can_change_an_instance_is_named_for_it():
+    cluster = Cluster()
+    cluster.put("a", ServiceRecord("web-1", "web", address="10.0.0.1", port=80))
+    (ordinary,) = (await read(cluster.registry)).instances
+    cluster.register("b")
+    assert [*map(cluster.registry.other_node_of, (ordinary, ("WEB", "i1")))] == ["", "b"]
