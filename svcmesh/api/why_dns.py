@@ -189,11 +189,11 @@ async def _add_remote_result(
 async def _failover_datacenters(call: Call, query: QueryRecord) -> dict[str, object]:
     """List the datacenters that a query tries in order, and the unknown ones that it names."""
     failover = call.components.queries.failover
-    names = [place.name for place in await failover.places()]
-    known = {name.lower() for name in names}
+    places = await failover.places()
+    known = {place.name.lower() for place in places}
     unknown = [name for name in query.datacenters or () if name.lower() not in known]
     return {
-        "Candidates": failover.current_candidates(query, names[1:]),
+        "Candidates": failover.current_candidates(query, places),
         "Unknown": unknown if failover.knows_datacenters() else [],
     }
 

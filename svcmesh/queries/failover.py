@@ -20,6 +20,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import QueryRecord
+from svcmesh.cluster.wan.distances import OtherDatacenters
 from svcmesh.cluster.wan.errors import NoPathError
 from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.cluster.wan.topology import DcPlace
@@ -71,20 +72,11 @@ def has_failover(query: QueryRecord) -> bool:
 
 
 def candidates(
-    query: QueryRecord, others: Sequence[str], is_unreachable: Callable[[str], bool]
+    query: QueryRecord, others: OtherDatacenters, is_unreachable: Callable[[str], bool]
 ) -> list[str]:
-    """Return the datacenters to fail over to, in order of preference.
-
-    `others` lists the known remote datacenters, nearest first.
-    """
-    chosen: list[str] = []
-    reachable_count = 0
-    for nearest in others:
-        if reachable_count == query.nearest_n:
-            break
-        chosen.append(nearest)
-        reachable_count += not is_unreachable(nearest)
-    known = {name.lower(): name for name in others}
+    """Return the datacenters to fail over to, in order of preference."""
+    chosen = [*others.nearest(query.nearest_n, is_unreachable)]
+    known = {name.lower(): name for name in others.names}
     for wanted in query.datacenters or ():
         name = known.get(wanted.lower())
         if name is not None and name not in chosen:
@@ -115,7 +107,7 @@ class QueryFailover:
         """
         self._remote, self.places, self.knows_datacenters = remote, places, knows_datacenters
         self._loop = asyncio.get_running_loop()
-        self._others: Sequence[str] = ()
+        self._others = OtherDatacenters()
         self._others_at: float | None = None
         """When `_others` was fetched. None if the list may be incomplete."""
         self._cache = QueryResultCache(remote.round_trip_s)
@@ -142,9 +134,9 @@ class QueryFailover:
             key, fetch, fresh_s=CACHE_TTL_S, stale_s_max=requester.stale_s_max
         )
 
-    def current_candidates(self, query: QueryRecord, others: Sequence[str]) -> list[str]:
-        """Return the `candidates` that `execute` would begin with now."""
-        return candidates(query, others, self._remote.is_silent)
+    def current_candidates(self, query: QueryRecord, places: Sequence[DcPlace]) -> list[str]:
+        """Return the `candidates` that `execute` would begin with, given the result of `places`."""
+        return candidates(query, OtherDatacenters.of(places), self._remote.is_silent)
 
     async def close(self) -> None:
         """Cancel all in-flight failovers."""
@@ -252,11 +244,10 @@ class QueryFailover:
         response = await self._remote.call(datacenter, request, timeout_s=TIMEOUT_S)
         return QueryResult(query, datacenter, await collect(unpack_rows_untrusted(response)))
 
-    async def _remote_datacenters(self) -> Sequence[str]:
-        """Return the names of the other datacenters, nearest first."""
+    async def _remote_datacenters(self) -> OtherDatacenters:
         now = self._loop.time()
         if self._others_at is None or now - self._others_at > DATACENTER_ORDER_TTL_S:
-            self._others = [place.name for place in (await self.places())[1:]]
+            self._others = OtherDatacenters.of(await self.places())
             self._others_at = now if self.knows_datacenters() else None
         return self._others
 

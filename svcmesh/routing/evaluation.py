@@ -16,7 +16,7 @@ An unreachable datacenter keeps its place among the nearest, but does not count 
 The caller supplies the instances through a `Source`, and builds its response from the `Decision`.
 """
 
-from collections.abc import Iterable, Iterator, Sequence, Sized
+from collections.abc import Callable, Iterable, Iterator, Sized
 from enum import StrEnum
 from math import inf
 from typing import Final, Generic, Protocol, TypeVar
@@ -26,6 +26,7 @@ from msgspec.structs import replace
 
 from dnsserver.pool import ServicePool
 from svcmesh.catalog.records import RoutingRecord
+from svcmesh.cluster.wan.distances import OtherDatacenters
 from svcmesh.lib.loop.bounded_dict import bounded_cache
 from svcmesh.routing.names import Target, split_name
 from svcmesh.routing.selectors import LEVELS, Client, Level, Scope, Selector, scope_of
@@ -96,8 +97,8 @@ class Source(Protocol[Local_co]):
     def remote(self, datacenter: str, selector: Selector) -> ServicePool | Unreachable | None:
         """Return the selected instances in another datacenter. An unknown datacenter has none."""
 
-    def nearest(self) -> Sequence[str] | Unreachable | None:
-        """Return the other datacenters, nearest first."""
+    def nearest(self) -> OtherDatacenters | Unreachable | None:
+        """Return the other datacenters."""
 
 
 class Found(Struct, Generic[Local], frozen=True):
@@ -157,7 +158,7 @@ def evaluate(
     A stage is looked up only if the earlier ones do not have enough healthy instances.
     """
     reached: list[tuple[Stage, tuple[Found[Local], ...]]] = []
-    knows_all_stages, nearest_count = True, 0
+    knows_all_stages = True
 
     def decide(step: Step, stage: Stage, chosen: list[Choice[Local]]) -> Decision[Local] | None:
         narrowed = [_narrow(policy, source, client, choice, step) for choice in chosen]
@@ -170,7 +171,12 @@ def evaluate(
         step = Step.TARGETS if stage.kind is StageKind.TARGETS else Step.FAILOVER
         return decide(step, stage, _with_instances(found))
 
-    for stage in _all_stages(policy, source):
+    def is_unreachable(_datacenter: str) -> bool:
+        """Return whether the nearest datacenter that was just looked up has failed to respond."""
+        _, (found,) = reached[-1]
+        return not found.has_response
+
+    for stage in _all_stages(policy, source, is_unreachable):
         if stage is None:
             return None
         if isinstance(stage, Unreachable):
@@ -182,10 +188,6 @@ def evaluate(
         reached.append((stage, found))
         if sum(one.healthy_count for one in found) >= policy.min_healthy:
             return use(stage, found)
-        if stage.kind is StageKind.NEAREST and found[0].has_response:
-            nearest_count += 1
-            if nearest_count == policy.nearest_n:
-                break
     for stage, found in reached:
         if any(one.healthy_count for one in found):
             return use(stage, found)
@@ -248,7 +250,7 @@ def _stage_for(kind: StageKind, target: Target) -> Stage:
 
 
 def _all_stages(
-    policy: RoutingRecord, source: Source[Local]
+    policy: RoutingRecord, source: Source[Local], is_unreachable: Callable[[str], bool]
 ) -> Iterator[Stage | Unreachable | None]:
     """Yield the stages in order. The nearest datacenters are requested only when reached."""
     yield from stages_of(policy, source.datacenter)
@@ -257,7 +259,7 @@ def _all_stages(
         if others is None or isinstance(others, Unreachable):
             yield others
         else:
-            yield from nearest_stages(policy, others)
+            yield from nearest_stages(policy, others.nearest(policy.nearest_n, is_unreachable))
 
 
 def _look_up(

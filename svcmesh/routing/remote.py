@@ -14,6 +14,7 @@ from typing import Final, NamedTuple, Protocol
 
 from dnsserver.directory import PendingLookup, RemoteLookupFailure
 from dnsserver.pool import ServicePool
+from svcmesh.cluster.wan.distances import OtherDatacenters
 from svcmesh.cluster.wan.stale_results import SERVFAIL_AFTER_S
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcPlace
 from svcmesh.lib.loop.bounded_dict import BoundedDict
@@ -88,7 +89,7 @@ class RemoteTargets:
         self._subsets: BoundedDict[tuple[ServicePool, Selector], ServicePool]
         self._subsets = BoundedDict(SUBSETS_MAX)
         self._ordering = SharedTasks[None, None]()
-        self._others: Sequence[str] | Unreachable = Unreachable()
+        self._others: OtherDatacenters | Unreachable = Unreachable()
         self._ordered_at = -inf
         self._is_ordering_slow = False
         self._waiting = 0
@@ -121,8 +122,8 @@ class RemoteTargets:
         return Unreachable(self._subset(last.instances, selector), last.reachable_at)
 
     @property
-    def others(self) -> Sequence[str] | Unreachable:
-        """The other datacenters in lowercase, nearest first, as of the last refresh."""
+    def others(self) -> OtherDatacenters | Unreachable:
+        """The other datacenters in lowercase, as of the last refresh."""
         return self._others
 
     def refresh_others(self) -> "asyncio.Task[None] | None":
@@ -189,7 +190,7 @@ class RemoteTargets:
         self._ordered_at = loop.time()
         self._is_ordering_slow = self._ordered_at - began_at >= WAIT_S
         if self._knows_datacenters():
-            self._others = [place.name.lower() for place in places[1:]]
+            self._others = OtherDatacenters.of(places, str.lower)
 
 
 class RemoteLookup:
@@ -226,7 +227,7 @@ class RemoteLookup:
         self._results[name] = found
         return self._targets.select(name, found, selector)
 
-    def nearest(self) -> Sequence[str] | Unreachable | None:
+    def nearest(self) -> OtherDatacenters | Unreachable | None:
         self.is_used = True
         if not self._has_ordered:
             self._has_ordered, self._ordering = True, self._targets.refresh_others()

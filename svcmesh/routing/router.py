@@ -18,6 +18,7 @@ from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.suspects import has_endpoint
 from svcmesh.catalog.view.topics import Topic, policy_topic, selection_topics
 from svcmesh.catalog.view.view import CatalogView
+from svcmesh.cluster.wan.distances import OtherDatacenters
 from svcmesh.lib.loop.time_slicing import TimeSlicer, collect
 from svcmesh.routing.evaluation import Choice, Decision, Unreachable, evaluate, local_services
 from svcmesh.routing.remote import RemoteLookup, RemoteTargets
@@ -74,11 +75,11 @@ class Router:
         return self._only_passing()
 
     @property
-    def other_datacenters(self) -> Sequence[str]:
-        """The other datacenters, nearest first, as far as they are known without waiting."""
+    def other_datacenters(self) -> OtherDatacenters:
+        """The other datacenters, as far as they are known without waiting."""
         self._remote.refresh_others()
         others = self._remote.others
-        return () if isinstance(others, Unreachable) else others
+        return OtherDatacenters() if isinstance(others, Unreachable) else others
 
     def policy(self, service: str, tag: str | None, authorizer: Authorizer) -> RoutingRecord | None:
         """Return the policy for a name, or None if there is none that `authorizer` may read."""

@@ -1,7 +1,6 @@
 """Describes the result of a routing policy in JSON, for `svcmesh resolve` and the web UI."""
 
 from collections.abc import Iterator
-from itertools import islice
 
 from dnsserver.pool import ServicePool
 from svcmesh.acl.authorizer import Authorizer
@@ -53,14 +52,15 @@ async def status_json(router: Router, routed: Routed, authorizer: Authorizer) ->
 
 def _nearest_stages(router: Router, routed: Routed) -> list[Stage]:
     """Return the stages of `NearestN` that were tried, and those that would be tried next."""
+    policy = routed.policy
     tried = {
         stage: found[0]
         for stage, found in routed.decision.reached
         if stage.kind is StageKind.NEAREST
     }
-    remaining_count = routed.policy.nearest_n - sum(one.has_response for one in tried.values())
-    stages = nearest_stages(routed.policy, router.other_datacenters)
-    return [*tried, *islice((one for one in stages if one not in tried), remaining_count)]
+    unreachable = {one.of.target.datacenter for one in tried.values() if not one.has_response}
+    names = router.other_datacenters.nearest(policy.nearest_n, unreachable.__contains__)
+    return [*dict.fromkeys([*tried, *nearest_stages(policy, names)])]
 
 
 async def _target_json(

@@ -15,6 +15,9 @@ SCHEDULES = {
     "second choice is lost soon after the first": "fail all dc2; wait 15; fail all dc3; wait 30",
     "both are lost within seconds": "fail link dc2; wait 3; fail servers dc3; wait 30",
     "local server is lost after a failover": "fail link dc2; wait 25; fail servers dc1; wait 20",
+    "distant datacenter returns after the local server has restarted": (
+        "fail link dc3; fail servers dc1; repair dc1; repair dc3; wait 12"
+    ),
     "local server restarts while a link is down": (
         "fail link dc2; wait 8; fail servers dc1; repair dc1; wait 15"
     ),

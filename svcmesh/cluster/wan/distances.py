@@ -5,9 +5,9 @@ must not use that order. It would not look at such a datacenter, and would repor
 has no instance.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from math import inf
-from typing import Annotated, Final
+from typing import Annotated, NamedTuple, Self
 
 from msgspec import Meta
 
@@ -22,9 +22,6 @@ from svcmesh.cluster.wan.topology import (
 )
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.net.rpc import Address, AllowedCallers, Rpc
-
-FIRST_CONNECTION_S: Final = 3.0
-"""The time that a server needs to connect to a new datacenter, and so to measure its distance."""
 
 Distances = Annotated[dict[str, Annotated[float, Meta(ge=0)]], Meta(max_length=DATACENTERS_MAX)]
 """Round-trip times in seconds, by datacenter."""
@@ -45,32 +42,16 @@ class DatacenterDistances:
         """`own` is the local datacenter. `round_trip_s` is as in `with_measured_distances`."""
         self._own, self._round_trip_s = own, round_trip_s
         self._last_measured_s: BoundedDict[Address, float] = BoundedDict(SERVERS_MAX)
-        self._listed_at: dict[str, float] = {}
-        """When each datacenter first had a server in the WAN pool."""
 
-    def measure(self, servers: Sequence[DcServer], *, now: float) -> list[DcServer]:
+    def measure(self, servers: Iterable[DcServer]) -> list[DcServer]:
         """Return the WAN pool's servers with the round-trip times of their open connections."""
-        self._listed_at = {
-            one.datacenter: self._listed_at.get(one.datacenter, now) for one in servers
-        }
         return with_measured_distances(servers, self._own, self._measure_server)
 
-    def of(self, names: Iterable[str], servers: Iterable[DcServer], *, now: float) -> Distances:
-        """Return the distances to the datacenters in `names`, given the result of `measure`.
-
-        A new datacenter is left out until it is measured. One that cannot be measured because it is
-        unreachable gets the distance 0, because it may be the nearest.
-        """
+    def of(self, servers: Iterable[DcServer]) -> Distances:
+        """Return the known distances to the other datacenters, given the result of `measure`."""
         by_name = by_datacenter(with_measured_distances(servers, self._own, self._last_measured))
-        found: Distances = {}
-        for name in names:
-            distance_s = median_distance_s(by_name.get(name, ()))
-            is_new = now - self._listed_at.get(name, -inf) < FIRST_CONNECTION_S
-            if distance_s < inf:
-                found[name] = distance_s
-            elif not is_new:
-                found[name] = 0.0
-        return found
+        found = {name: median_distance_s(its) for name, its in by_name.items() if name != self._own}
+        return {name: distance_s for name, distance_s in found.items() if distance_s < inf}
 
     def _measure_server(self, address: Address, datacenter: str) -> float:
         if measured_s := self._round_trip_s(address, datacenter):
@@ -81,7 +62,48 @@ class DatacenterDistances:
         return self._last_measured_s.get(address, 0.0)
 
 
+class UnmeasuredPlace(DcPlace):
+    """A datacenter of unknown distance: it is new, or has not responded since the agent started."""
+
+
 def by_distance(places: Sequence[DcPlace], distances: Mapping[str, float]) -> list[DcPlace]:
-    """Sort the datacenters after the local one. Those without a distance stay in order, last."""
+    """Sort the datacenters after the local one, and mark those without a distance."""
     own, *others = places
-    return [own, *sorted(others, key=lambda place: distances.get(place.name, inf))]
+    others.sort(key=lambda place: distances.get(place.name, inf))
+    return [own, *(one if one.name in distances else UnmeasuredPlace(*one) for one in others)]
+
+
+class OtherDatacenters(NamedTuple):
+    """The datacenters that a routing policy or a prepared query can fail over to."""
+
+    ranked: Sequence[str] = ()
+    """Nearest first."""
+    unmeasured: Sequence[str] = ()
+
+    @classmethod
+    def of(cls, places: Sequence[DcPlace], spelling: Callable[[str], str] = str) -> Self:
+        """Convert the result of `by_distance`. `spelling` is applied to each name."""
+        return cls(
+            [spelling(one.name) for one in places[1:] if not isinstance(one, UnmeasuredPlace)],
+            [spelling(one.name) for one in places[1:] if isinstance(one, UnmeasuredPlace)],
+        )
+
+    @property
+    def names(self) -> list[str]:
+        return [*self.ranked, *self.unmeasured]
+
+    def nearest(self, count: int, is_unreachable: Callable[[str], bool]) -> Iterator[str]:
+        """Yield the datacenters that `NearestN = count` tries, in order.
+
+        An unreachable one keeps its place, but does not count. `is_unreachable` is called after the
+        datacenter has been yielded, so the caller can try it first. The unmeasured ones are tried
+        last, because any of them may be the nearest.
+        """
+        if not count:
+            return
+        for name in self.ranked:
+            yield name
+            count -= not is_unreachable(name)
+            if not count:
+                break
+        yield from self.unmeasured

@@ -11,6 +11,8 @@ DETECTION_S = 4.5
 """The time to leave a silent datacenter: four seconds, plus that of the lookup itself."""
 QUERY_DETECTION_S = 6
 """A prepared query also reuses a result for a second, and first tries the silent datacenter."""
+LOCAL_DETECTION_S = 12
+"""The time to give up on silent local servers: docs/reference/server-requests.md"""
 RETURN_S = 12
 """The time to use a datacenter again after its link has returned."""
 TOGETHER_S, MARGIN_S = 10, 4
@@ -25,23 +27,25 @@ class Contact:
 
     def __init__(self):
         self._outages = []
+        """Each outage's beginning and end, and by how much an agent may misjudge its beginning."""
 
-    def update(self, *, is_reachable, now):
+    def update(self, *, is_reachable, now, has_local_servers):
         was_reachable = not self._outages or self._outages[-1][1] < inf
         if was_reachable and not is_reachable:
-            self._outages.append([now, inf])
+            self._outages.append([now, inf, 0 if has_local_servers else LOCAL_DETECTION_S])
         elif is_reachable and not was_reachable:
             self._outages[-1][1] = now
 
     def possible_losses(self, now, detection_s):
         """Return the times at which an agent may believe that it lost contact, or `REACHABLE`."""
         possible = {REACHABLE}
-        for began_at, ended_at in self._outages:
-            is_noticed = min(now, ended_at) - began_at >= detection_s
-            possible = (possible - {REACHABLE} if is_noticed else possible) | {began_at}
+        for began_at, ended_at, late_s in self._outages:
+            if min(now, ended_at) - began_at >= max(detection_s, late_s):
+                possible -= {REACHABLE}
+            possible |= {began_at, began_at + late_s / 2}
             if ended_at < inf:
                 # An agent can miss a short time between two outages.
-                next_at = min([now, *(at for at, _ in self._outages if at >= ended_at)])
+                next_at = min([now, *(at for at, *_ in self._outages if at >= ended_at)])
                 is_back = next_at - ended_at >= RETURN_S
                 possible = {REACHABLE} if is_back else possible | {REACHABLE}
         return possible

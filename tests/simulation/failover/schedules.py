@@ -132,6 +132,7 @@ class Steps:
                 )
 
     def _update_contacts(self):
+        now, has_servers = self._cluster.now, "dc1" not in self._faults
         for datacenter, contact in self._contacts.items():
-            is_reachable = self._faults.keys().isdisjoint({"dc1", datacenter})
-            contact.update(is_reachable=is_reachable, now=self._cluster.now)
+            is_reachable = has_servers and datacenter not in self._faults
+            contact.update(is_reachable=is_reachable, now=now, has_local_servers=has_servers)

@@ -347,6 +347,8 @@ async def test_empty_name_is_an_error_during_an_outage(has_watch_failed):
         await server.lose_wan(3)
     assert await count(agent, "blue") is UNREACHABLE
     assert await count(server.agent(), "blue") is UNREACHABLE
+    with pytest.raises(UnreachableError):
+        await server.call("dc2", LookupService("web", "blue", "", 0, False, "", 600))
 
 
 @in_virtual_time
@@ -386,3 +388,24 @@ async def test_empty_name_is_polled_slowly_through_a_server_of_1_8_0():
     await asyncio.sleep(10)
     assert await count(agent, "blue") == 0
     assert 4 <= len(server.there.calls) - before <= 6
+
+
+@in_virtual_time
+async def test_agent_that_saw_a_name_empty_does_not_take_an_older_result_from_another_server():
+    server, behind = Server(), Server()
+    agent = server.agent()
+    await lose_the_tag(server, agent)
+    await server.lose_wan(1)
+    assert await count(behind.agent(), "blue") == 1
+    await behind.lose_wan(0.1)
+    behind.hears_nothing = True
+    server.shared = behind.shared
+    assert await count(agent, "blue") is UNREACHABLE
+
+
+@in_virtual_time
+async def test_server_takes_no_watch_for_a_name_that_never_resolved():
+    server = Server()
+    assert await count(server.agent(), "unknown") == 0
+    await asyncio.sleep(1)
+    assert not server.there.waiting

@@ -3,6 +3,7 @@
 import pytest
 
 from svcmesh.catalog.records import Locality
+from svcmesh.cluster.wan.distances import OtherDatacenters
 from svcmesh.routing.definition import parse_policy
 from svcmesh.routing.evaluation import UnknownDatacenter, Unreachable, evaluate, local_services
 from svcmesh.routing.selectors import Client, Selector
@@ -16,6 +17,8 @@ class Source:
     datacenter = "dc1"
 
     def __init__(self, results: dict[str, object], nearest: object = ()) -> None:
+        if isinstance(nearest, list) or nearest == ():
+            nearest = OtherDatacenters(nearest)
         self._results, self.nearest, self.asked = results, lambda: nearest, []
 
     def local(self, selector: Selector) -> object:
@@ -80,6 +83,21 @@ def test_last_known_instances_are_used_if_fail_open_finds_none():
 def test_only_datacenters_that_respond_count_toward_nearest_n(results, expected):
     names = ["dc2", "dc3", "dc4"]
     source = Source({f"web@{dc}": one for dc, one in zip(names, results, strict=True)}, names)
+    assert decide(source, NearestN=1) == expected
+
+
+@pytest.mark.parametrize(
+    ("near", "unmeasured", "expected"),
+    [
+        ([2], [4], ("failover", [2])),
+        ([], [4], ("failover", [4])),
+        ([], Unreachable(), ("unreachable", [])),
+        ([], [], ("none", [])),
+    ],
+)
+def test_datacenter_of_unknown_distance_is_tried_after_the_nearest(near, unmeasured, expected):
+    results = {"web@dc2": near, "web@dc3": [3], "web@dc4": unmeasured}
+    source = Source(results, OtherDatacenters(["dc2", "dc3"], ["dc4"]))
     assert decide(source, NearestN=1) == expected
 
 

@@ -57,7 +57,8 @@ class Datacenters:
 
     async def nearest(self):
         lookup = RemoteLookup(self.targets)
-        return await timed(lookup, lookup.nearest)
+        found, waited_s = await timed(lookup, lookup.nearest)
+        return found if isinstance(found, Unreachable) else found.names, waited_s
 
 
 async def timed(lookup, ask):

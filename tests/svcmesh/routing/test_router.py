@@ -127,9 +127,9 @@ async def test_node_wakes_a_watch_only_if_it_locates_the_client(
 
 @in_world
 async def test_asking_for_the_other_datacenters_fetches_them_in_the_background(world: World):
-    assert not world.router.other_datacenters
+    assert not world.router.other_datacenters.names
     await asyncio.sleep(0.1)
-    assert world.router.other_datacenters == ["dc2"]
+    assert world.router.other_datacenters.names == ["dc2"]
 
 
 @in_world

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from svcmesh.cluster.wan.distances import FIRST_CONNECTION_S, DatacenterDistances, ListDistances
+from svcmesh.cluster.wan.distances import DatacenterDistances, ListDistances, OtherDatacenters
 from svcmesh.cluster.wan.topology import DcPlace, DcServer
 from svcmesh.cluster.wan.wan_client import WanViaServers
 from svcmesh.errors import DecodeError
@@ -21,23 +21,37 @@ def server(datacenter, estimate_s=inf, *, is_alive=True):
 def test_datacenter_keeps_its_measured_distance_without_a_connection():
     connections = {"dc2": 0.1, "dc3": 0.15}
     distances = DatacenterDistances("dc1", lambda _, name: connections.get(name, 0.0))
-    distances.measure([server("dc2", 0.2), server("dc3", 0.01)], now=0)
+    distances.measure([server("dc2", 0.2), server("dc3", 0.01)])
     connections.clear()
-    servers = distances.measure([server("dc2", 0.2, is_alive=False), server("dc3", 0.01)], now=60)
-    assert distances.of(["dc3", "dc2"], servers, now=60) == {"dc2": 0.1, "dc3": 0.15}
+    servers = [
+        server("dc1", 0),
+        server("dc2", 0.2, is_alive=False),
+        server("dc3", 0.01),
+        server("dc4"),
+    ]
+    assert distances.of(distances.measure(servers)) == {"dc2": 0.1, "dc3": 0.15}
 
 
-def test_datacenter_that_cannot_be_measured_may_be_the_nearest_unless_it_is_new():
-    distances = DatacenterDistances("dc1", lambda *_: 0.0)
-    for now, expected in (100, {"lost": 0}), (100 + FIRST_CONNECTION_S, {"lost": 0, "dc2": 0}):
-        servers = distances.measure([server("dc2")], now=now)
-        assert distances.of(["dc2", "lost"], servers, now=now) == expected
+@pytest.mark.parametrize(
+    ("count", "unreachable", "expected"),
+    [
+        (0, "", ""),
+        (1, "", "az"),
+        (1, "a", "abz"),
+        (1, "b", "az"),
+        (2, "a", "abcz"),
+        (9, "", "abcdz"),
+    ],
+)
+def test_nearest_are_followed_by_those_of_unknown_distance(count, unreachable, expected):
+    others = OtherDatacenters([*"abcd"], ["z"])
+    assert "".join(others.nearest(count, unreachable.__contains__)) == expected
 
 
 async def test_client_keeps_the_distances_that_its_server_lacks():
     responses = [
         RpcError(ErrorCode.UNKNOWN_METHOD, "a server of 1.8.0"),
-        {"dc2": 0.1, "dc3": 0.2},
+        {"dc2": 0.1},
         {"dc3": 0.2},
         {"dc3": 0.05},
     ]
@@ -51,8 +65,12 @@ async def test_client_keeps_the_distances_that_its_server_lacks():
 
     wan = WanViaServers("dc1", Mock(), Mock(call=call, watchdog=IdleWatchdog()))
     wan.servers = lambda _: [SimpleNamespace(address=("server", 8300))]
-    nearest = [(await wan.places_by_distance())[1].name for _ in range(len(responses))]
-    assert nearest == ["dc3", "dc2", "dc2", "dc3"]
+    assert [OtherDatacenters.of(await wan.places_by_distance()) for _ in range(4)] == [
+        (["dc3", "dc2"], []),
+        (["dc2"], ["dc3"]),
+        (["dc2", "dc3"], []),
+        (["dc3", "dc2"], []),
+    ]
     assert wan.datacenters() == ["dc1", "dc3", "dc2"]
 
 
