@@ -8,8 +8,8 @@ objects, and freezes the survivors of a slow one so that later collections skip 
 Reference counting still frees frozen objects, but frozen cycles are never collected. Objects that
 are created often and live long must therefore leave no cycle behind. This applies to connections,
 blocking queries, cached responses and catalog rows (see `cycles.py`). Collecting the frozen objects
-from time to time would bound all such leaks, but with a large catalog it brings the long stalls
-back.
+from time to time would bound all such leaks, but it stalls the event loop for 100 ms with 100,000
+instances, and for 160 ms with 5,000 blocking queries.
 """
 
 import gc

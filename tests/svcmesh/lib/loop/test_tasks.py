@@ -1,12 +1,14 @@
 import asyncio
 import gc
 import weakref
+from contextlib import suppress
 
 import pytest
 
 from svcmesh.errors import StorageError
 from svcmesh.lib.loop.tasks import SharedTasks, uninterrupted
 from svcmesh.services.probes.errors import ProbeError
+from tests.garbage import track_new_objects
 
 
 async def test_shared_task_survives_cancellation_of_its_first_caller() -> None:
@@ -95,3 +97,27 @@ async def test_error_that_reaches_the_waiter_is_freed_without_the_garbage_collec
 async def pass_turns(count):
     for _ in range(count):
         await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize(("error", "is_logged"), [(None, False), (KeyError, True)])
+async def test_shared_task_that_never_had_a_waiter_logs_only_a_bug(error, is_logged, caplog):
+    async def work():
+        if error:
+            raise error
+
+    task = SharedTasks().get_or_start("a", work)
+    await asyncio.wait([task])
+    assert len(caplog.records) == is_logged
+
+
+async def test_shared_task_that_times_out_gives_its_waiter_the_error_and_leaves_no_cycle():
+    async def work():
+        async with asyncio.timeout(0) as _limit:
+            await asyncio.Event().wait()
+
+    with track_new_objects(asyncio.Timeout) as left:
+        with suppress(TimeoutError):
+            await SharedTasks().run("a", work)
+            pytest.fail("the waiter got no error")
+        await pass_turns(2)
+        assert not left()

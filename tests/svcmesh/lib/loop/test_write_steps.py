@@ -4,6 +4,7 @@ import pytest
 
 from svcmesh.lib.loop.write_steps import abandon, allow_cancel, must_finish, several_steps
 from svcmesh.net.http.routing import Router
+from tests.garbage import track_new_objects
 
 STEPS = ["prepare", "first", "last", "confirm", "respond"]
 
@@ -82,3 +83,33 @@ async def test_must_finish_protects_nothing_outside_several_steps():
 def test_writing_route_cannot_be_added_without_declaring_its_steps(method):
     with pytest.raises(AssertionError, match="must declare its steps"):
         Router().add(method, "/a", lambda _: None)
+
+
+async def test_write_whose_caller_stays_is_not_protected_after_its_steps():
+    has_written = asyncio.Event()
+
+    async def write():
+        with several_steps():
+            must_finish()
+        await asyncio.sleep(0)
+        has_written.set()
+        await asyncio.Event().wait()
+
+    task = asyncio.create_task(write())
+    await asyncio.wait_for(has_written.wait(), 10)
+    assert not abandon(task)
+
+
+async def test_abandoned_task_leaves_no_cycle():
+    async def read():
+        async with asyncio.timeout(60) as _limit:
+            await asyncio.Event().wait()
+
+    with track_new_objects(asyncio.Timeout) as left:
+        task = asyncio.create_task(read())
+        await asyncio.sleep(0)
+        abandon(task)
+        await asyncio.wait([task])
+        del task
+        await asyncio.sleep(0)
+        assert not left()
