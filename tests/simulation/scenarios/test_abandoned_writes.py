@@ -1,5 +1,6 @@
 """A write whose client disconnects is either whole or absent (`lib/loop/write_steps.py`)."""
 
+import asyncio
 from base64 import b64encode
 
 import pytest
@@ -38,16 +39,19 @@ def test_recovery_completes_and_is_not_started_twice(cluster):
     cluster.wait_until(lambda: s1.voters() == ["s1"], within_s=10)
 
 
-def test_import_writes_every_record(cluster):
+def test_import_writes_every_record(cluster, monkeypatch):
     [s1], [source] = cluster.start("s1"), cluster.start_unrelated("s2")
     for start in range(0, 640, 64):
         nodes = [{"Node": f"n{start + one}", "Address": "10.9.9.9"} for one in range(64)]
         source.put("txn", [{"Node": {"Verb": "set", "Node": node}} for node in nodes])
     journal = (source.data_dir / "external.journal").read_bytes()
-    request = s1.begin("PUT", "catalog/import", journal)
-    watch = s1.begin("GET", f"catalog/nodes?index={s1.http('GET', 'catalog/nodes').index}")
-    watch.wait()
-    request.cancel()
+
+    async def run_slowly(steps):  # Computation takes no simulated time.
+        for _ in steps:
+            await asyncio.sleep(0.1)
+
+    monkeypatch.setattr("svcmesh.store.forwarding.external_records.run_sliced", run_slowly)
+    abandon_after(cluster, 0.5, s1, "PUT", "catalog/import", journal)
     cluster.wait_until(lambda: len(s1.get("catalog/nodes")) == 641, within_s=10)
 
 
