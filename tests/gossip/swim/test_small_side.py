@@ -8,7 +8,7 @@ from gossip.serf.events import MemberStatus
 from gossip.swim.effects import OpenPushPull, OpenTcpPing, ReachChanged
 from gossip.swim.small_side import BATCH_SIZE
 from gossip.swim.tcp_ping import NO_RESPONSE, REFUSED, TIMEOUT
-from gossip.wire.messages import Ack, Ping
+from gossip.wire.messages import Ack, IndirectPing, Ping
 from svcmesh.simulate.network import Link
 from tests.faults.firewalls import FirewalledPool
 from tests.gossip.machines import ME, address, alive, name, of_type
@@ -67,6 +67,41 @@ def test_only_one_host_of_eight_may_respond_to_tcp(members, responding, is_cut_o
     hosts = [address(number) for number in range(1, responding + 1)]
     bench.tcp_failure = lambda to: failure if to in hosts else NO_RESPONSE
     assert bool(bench.results()) == is_cut_off
+
+
+def test_cut_is_detected_after_an_earlier_attempt_was_stopped_by_tcp():
+    bench = CutOffBench(8, suspicion_mult=100)
+    bench.tcp_failure = lambda _to: REFUSED
+    bench.context.uses_crash_evidence = False
+    assert bench.results() == []
+    bench.tcp_failure = lambda _to: NO_RESPONSE
+    assert bench.results()
+
+
+@pytest.mark.parametrize(("relay", "is_cut_off"), [(1, False), (2, True)])
+def test_ack_through_a_hub_stops_the_test_and_other_members_are_not_asked(relay, is_cut_off):
+    bench = CutOffBench(20, near=2)
+    bench.context.topology.is_hub_name = name(1).__eq__
+    while bench.now < 1024 + 30:
+        for to, request in addressed(IndirectPing, bench.step()):
+            # The indirect pings of probes ask for a nack.
+            if to == address(relay) and not request.nack:
+                bench.receive(Ack(request.seq_no), to)
+    assert bool(of_type(ReachChanged, bench.effects)) == is_cut_off
+
+
+def test_silent_hub_is_pinged_every_second():
+    bench = CutOffBench(40)
+    bench.context.topology.is_hub_name = name(1).__eq__
+    assert bench.results(10)
+    assert len(bench.delays(Ping, 5, to=address(1))) >= 5
+
+
+def test_result_is_withdrawn_when_the_member_becomes_a_dependent():
+    bench = CutOffBench(20)
+    assert bench.results(8)
+    bench.context.topology.dependents[ME] = bench.table.get(ME)
+    assert bench.results(0.5) == [ENDED]
 
 
 def test_pings_are_paced_in_a_large_pool():
