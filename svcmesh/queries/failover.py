@@ -210,6 +210,8 @@ class QueryFailover:
                     work = self._query_datacenter(datacenter, query, limit)
                     in_flight[self._loop.create_task(work)] = len(asked), datacenter
                     hedge_after_s = HEDGE_DELAY_S + self._remote.round_trip_s(datacenter)
+                    if self._remote.is_silent(datacenter):
+                        continue  # Waiting for it would make the caller take its stale result.
                 # The timeout applies without a next candidate too, because silence can add one.
                 done, _ = await asyncio.wait(
                     in_flight, timeout=hedge_after_s, return_when=asyncio.FIRST_COMPLETED

@@ -266,11 +266,12 @@ async def test_unreachable_datacenter_does_not_count_toward_nearest_n(sign):
         world.fail("dc2")
     else:
         world.delays_s["dc2"] = 60
-        loop.call_later(0 if sign == "silence" else 1, world.silent.add, "dc2")
+        world.silent = {"dc2"} if sign == "silence" else set()
+        loop.call_later(1, world.silent.add, "dc2")
     began_at = loop.time()
     result = await world.failover.execute(query_record("q", nearest_n=1), limit=0)
     assert found(result) == ("dc3", 2, ["far"])
-    assert loop.time() - began_at < 1.5
+    assert loop.time() - began_at < (1.5 if sign == "later silence" else 0.1)
 
 
 @virtual.in_virtual_time
