@@ -87,10 +87,24 @@ def test_peer_that_refuses_is_redialed_until_the_local_member_leaves(is_leaving)
 @pytest.mark.parametrize("seed", range(5))
 def test_failure_starts_the_initial_reconnect_rate_at_once(seed):
     bench = Bench(members=2, swim=QUIET, seed=seed)
-    bench.run_for(31)
+    for incarnation in (1, 2):
+        bench.run_for(31)
+        bench.receive(dead("m1", incarnation, "m2"))
+        # Two members share 20 attempts per 30 s, with a jitter of 50%.
+        assert {dial.to for dial in of_type(OpenPushPull, bench.run_for(4.7))} == {address(1)}
+        bench.receive(alive(1, incarnation + 1))
+
+
+def test_leave_does_not_shorten_a_pause_that_a_failure_has_shortened():
+    bench = Bench(members=10, swim=QUIET)
     bench.receive(dead("m1", 1, "m2"))
-    # Two members share 20 attempts per 30 s, with a jitter of 50%.
-    assert {dial.to for dial in of_type(OpenPushPull, bench.run_for(4.7))} == {address(1)}
+    for number in range(11, 16):
+        bench.run_for(1)
+        bench.receive(alive(number))
+        bench.receive(dead(name(number), 1, name(number)))
+    # The failure has halved the first pause of 30 s.
+    assert of_type(OpenPushPull, [*bench.effects, *bench.run_for(9)]) == []
+    assert of_type(OpenPushPull, bench.run_for(2))
 
 
 def test_loss_of_many_peers_causes_about_one_attempt_a_second():
