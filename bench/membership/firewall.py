@@ -12,7 +12,8 @@ import argparse
 import gc
 from unittest.mock import patch
 
-from tests.faults.firewalls import SHAPES, FirewalledPool
+from tests.faults.firewall_shapes import SHAPES
+from tests.faults.firewalls import FirewalledPool
 
 SETTLE_S, IDLE_S = 10, 5
 

@@ -1,10 +1,9 @@
-"""Firewalls between client agents, and a simulated pool with catalog replicas behind one."""
+"""A simulated pool with catalog replicas, behind a firewall between its client agents."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import cycle, permutations
+from collections.abc import Callable, Mapping, Sequence
+from itertools import cycle
 from math import inf
-from typing import TypeVar
 
 from gossip.config import GossipConfig, SerfConfig, SwimConfig
 from gossip.serf.events import Event, MemberFailed, MemberJoined, UserEventReceived
@@ -14,30 +13,11 @@ from svcmesh.simulate.pool import SimulatedPool
 from svcmesh.simulate.propagation import PropagationTracker
 from svcmesh.simulate.replicas import SimulatedCatalog, node_id
 from svcmesh.simulate.views import Views
+from tests.faults.firewall_shapes import blocked_pairs
 
-T = TypeVar("T")
-
-SHAPES = ("hub", "zones", "dmz", "one-way")
-"""Clients reach no other client; only their half; all except a few; the other half one way."""
 TAG_BYTES = 200
 """The size of a real agent's tags."""
 LIMIT_S = 20.0
-
-
-def blocked_pairs(shape: str, clients: Sequence[T]) -> Iterator[tuple[T, T]]:
-    """Yield each source and target that a firewall separates. The DMZ has the first clients."""
-    dmz_size = 3 if len(clients) > 12 else 1
-    is_blocked: Callable[[int, int], bool] = {
-        "open": lambda _a, _b: False,
-        "hub": lambda _a, _b: True,
-        "zones": lambda a, b: a % 2 != b % 2,
-        "dmz": lambda a, b: (a < dmz_size) != (b < dmz_size),
-        "one-way": lambda a, b: a % 2 > b % 2,
-        "outbound-only": lambda _a, b: b < dmz_size,
-    }[shape]
-    for a, b in permutations(range(len(clients)), 2):
-        if is_blocked(a, b):
-            yield clients[a], clients[b]
 
 
 def _is_server(tags: Mapping[str, str]) -> bool:

@@ -2,7 +2,7 @@
 
 import random
 
-from tests.faults.firewalls import blocked_pairs
+from tests.faults.firewall_shapes import blocked_pairs
 from tests.simulation.kernel.network import EVERYTHING, network
 from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.log import ClusterLog, logger

@@ -14,7 +14,8 @@ from gossip.types import MemberName, SeqNo
 from gossip.wire.messages import Dead, IndirectPing, Nack, Suspect
 from svcmesh.catalog.replica.messages import Summaries
 from svcmesh.simulate.network import Link
-from tests.faults.firewalls import SHAPES, FirewalledPool
+from tests.faults.firewall_shapes import SHAPES
+from tests.faults.firewalls import FirewalledPool
 
 
 def behind(shape, *, servers=3, clients=6, rejects=False):

@@ -3,7 +3,7 @@
 import itertools
 from random import Random
 
-from tests.faults.firewalls import SHAPES
+from tests.faults.firewall_shapes import SHAPES
 from tests.simulation.cluster import WAN_ROUND_TRIPS_S
 from tests.simulation.model.events import EVENTS, ROLES
 from tests.simulation.model.probes import DETECTION_S
