@@ -1,6 +1,6 @@
-"""Which clients a firewall separates.
+"""The shapes of firewalls between client agents.
 
-The comparison of versions also loads this beside earlier releases, so it imports none of svcmesh.
+The comparison of versions also loads this with earlier releases, so it imports none of svcmesh.
 """
 
 from collections.abc import Callable, Iterator, Sequence

@@ -50,7 +50,7 @@ class Steps:
         self._cluster, self.violations = cluster, {}
         self._contacts = {"dc2": Contact(), "dc3": Contact()}
         self._faults = {}
-        """What has failed in each datacenter."""
+        """The current fault of each datacenter: `link`, `servers` or `all`."""
         self._observers = []
         """The agents whose answers are checked. One that restarts forgets its last results."""
 
