@@ -37,6 +37,8 @@ FAST = GossipConfig(
 )
 FAST_NO_CRASH_EVIDENCE = replace(FAST, swim=replace(FAST.swim, crash_evidence=False))
 """Disables TCP reachability checks, so that tests can count streams."""
+PATIENT = replace(FAST, swim=replace(FAST.swim, probe_interval_s=2.0, probe_timeout_s=1.0))
+"""For tests that expect no dropped message: a TCP ping that times out cuts its stream."""
 FAST_LABELLED = replace(FAST, pool=PoolConfig(label="pool"))
 
 

@@ -10,7 +10,7 @@ import pytest
 from gossip import Address, MemberName, PoolConfig, StateError
 from gossip.driver.diagnosis import PINGS
 from gossip.driver.packets import ADDRESSES_MAX, SourceKeys
-from tests.gossip.driver.pool import FAST, started
+from tests.gossip.driver.pool import FAST, PATIENT, started
 from tests.patience import until
 
 B = MemberName("b")
@@ -19,7 +19,8 @@ OLD, NEW = b"o" * 16, b"n" * 32
 
 @pytest.mark.parametrize("keys", [None, [OLD]])
 async def test_healthy_member_passes_all_reachability_tests(keys: list[bytes] | None) -> None:
-    async with started("a", keys=keys) as a, started("b", keys=keys) as b:
+    settings = {"keys": keys, "config": PATIENT}
+    async with started("a", **settings) as a, started("b", **settings) as b:
         await a.gossip.join([b.where])
         found = await a.gossip.diagnose(B)
         assert found.udp_rtt_s is not None

@@ -26,6 +26,7 @@ from tests.gossip.driver.pool import (
     FAST,
     FAST_LABELLED,
     FAST_NO_CRASH_EVIDENCE,
+    PATIENT,
     Witness,
     open_descriptors,
     started,
@@ -46,11 +47,12 @@ def joined(*members: Witness) -> bool:
     [
         {},
         {"keys": [b"k" * 16]},
-        {"keys": [b"k" * 32], "config": FAST_LABELLED},
+        {"keys": [b"k" * 32], "config": replace(PATIENT, pool=FAST_LABELLED.pool)},
     ],
     ids=["plain", "encrypted", "encrypted and labelled"],
 )
 async def test_three_members_find_each_other(settings: dict[str, Any]) -> None:
+    settings = {"config": PATIENT} | settings
     async with (
         started("a", host="127.0.0.1", **settings) as a,
         started("b", host="127.0.0.2", tags={"role": "db"}, **settings) as b,

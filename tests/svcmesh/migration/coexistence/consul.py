@@ -41,6 +41,7 @@ class FakeConsul:
         """The total number of accepted connections."""
         self.address: ConsulAddress
         self._tasks: set[asyncio.Task[None]] = set()
+        self._is_closed = False
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve the requests on one connection."""
@@ -50,7 +51,7 @@ class FakeConsul:
         self._tasks.add(task)
         try:
             with suppress(asyncio.IncompleteReadError, ConnectionError):
-                while await self._serve_request(reader, writer):
+                while not self._is_closed and await self._serve_request(reader, writer):
                     pass
         finally:
             self._tasks.discard(task)
@@ -77,7 +78,8 @@ class FakeConsul:
         return response.status != 0
 
     async def close(self) -> None:
-        """Close all connections."""
+        """Close all connections, including those that are still being accepted."""
+        self._is_closed = True
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
