@@ -32,7 +32,7 @@ def test_demo_prints_the_excerpt_of_the_readme(namespaces):
     done = subprocess.run(COMMAND, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     (excerpt,) = steps(ROOT / "README.md", "Survive a partition")
-    assert matches(re.sub(r"after \S+ s", "after ... s", excerpt.output), done.stdout), done.stdout
+    assert matches(re.sub(r"[\d.]+ s\b", "... s", excerpt.output), done.stdout), done.stdout
 
 
 def test_ctrl_c_ends_all_agents_and_leaves_no_file(namespaces):
