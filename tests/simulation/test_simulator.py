@@ -36,6 +36,11 @@ def test_random_schedule_depends_only_on_its_seed():
     assert random_schedule(1) == random_schedule(1) != random_schedule(2)
 
 
+def test_abandoned_writes_are_compared_only_after_the_cluster_has_converged():
+    for seed in range(70):
+        assert "; check; restart_after_abandoned_writes; " in random_schedule(seed)
+
+
 def test_shrinking_keeps_only_the_steps_that_the_failure_needs():
     schedule = "cluster s1 c1; wait 1; kill s1; wait 2; pause c1; heal; check; wait 3"
     shortest = shrink(schedule, lambda steps: "kill s1" in steps and "check" in steps)

@@ -121,7 +121,8 @@ def random_schedule(seed):
                 steps += [*endings.pop(rng.randrange(len(endings))), wait()]
         checks = ["check running", "watch", "check"] if rng.random() < 0.3 else ["watch", "check"]
         steps += [*checks, "ask", "watch"]
-    steps.insert(-2, "restart_after_abandoned_writes")
+    last_check = max(index for index, step in enumerate(steps) if step == "check")
+    steps.insert(last_check + 1, "restart_after_abandoned_writes")
     return "; ".join(with_wan_delays(steps, rng))
 
 
