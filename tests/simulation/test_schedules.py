@@ -15,6 +15,9 @@ SCHEDULES = {
     "restored session ends if its node never returns": (
         "cluster s1; write session s1 a 1; save s1; restore s1; kill s1; rename s1; check"
     ),
+    "repeated TTL update is not acknowledged while the disk is read-only": (
+        "cluster s1 c1; disk c1 read_only; write check c1 a 1; write check c1 a 1; kill c1; check"
+    ),
     "service that is lost with its disk is an outage": (
         "cluster s1 c1 c2; write service c1 a 1; settle; ask; power_off c1; wipe c1; check; watch"
     ),

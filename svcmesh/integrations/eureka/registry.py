@@ -140,6 +140,9 @@ class InstanceRegistry:
         except UnknownCheckError:
             # The lease check was deregistered.
             return False
+        except StorageError:
+            # The lease is renewed. After an error, the client would avoid this agent.
+            return True
         return True
 
     async def override_status(

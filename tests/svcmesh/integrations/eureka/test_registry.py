@@ -12,11 +12,19 @@ from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource, Rule
 from svcmesh.catalog.admission import HOST
-from svcmesh.catalog.records import Body, CheckRecord, Kind, NodeId, NodeRecord, ServiceRecord
+from svcmesh.catalog.records import (
+    Body,
+    CheckRecord,
+    HealthStatus,
+    Kind,
+    NodeId,
+    NodeRecord,
+    ServiceRecord,
+)
 from svcmesh.catalog.replica.changes import NodeBound, NodeUnbound, OwnNode, RecordChanged
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.errors import ConfigError, StorageError
-from svcmesh.integrations.eureka.instances import Instance, Port, definition
+from svcmesh.integrations.eureka.instances import Instance, Port, definition, lease_id
 from svcmesh.integrations.eureka.registry import InstanceRegistry, Registered
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.loop.time_slicing import run_sliced
@@ -255,6 +263,19 @@ def test_status_other_than_up_withdraws_traffic_with_a_full_disk(tmp_path: Path)
             with pytest.raises(StorageError, match="in effect"):
                 await registry.register("WEB", replace(WEB, status="DOWN"))
             assert any("maintenance" in check_id for check_id in local.running.table)
+
+    play(tmp_path, story)
+
+
+def test_heartbeats_renew_an_expired_lease_with_a_full_disk(tmp_path: Path) -> None:
+    async def story(registry: InstanceRegistry, local: LocalState, _: CatalogView) -> None:
+        await registry.register("WEB", WEB)
+        lease = lease_id(("WEB", WEB.id))
+        await local.report(lease, HealthStatus.CRITICAL, "expired")
+        with patch.object(DataDir, "commit", side_effect=StorageError("disk full")):
+            assert await registry.renew(("WEB", WEB.id), WEB.dirty_ms)
+            assert await registry.renew(("WEB", WEB.id), WEB.dirty_ms)
+            assert local.running.table[lease].status is HealthStatus.PASSING
 
     play(tmp_path, story)
 
