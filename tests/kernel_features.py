@@ -126,6 +126,11 @@ def has_precise_cpu_clock():
     return min(next_step_s() for _ in range(3)) < 0.0001
 
 
+def has_linux_network_stack():
+    """Return False on macOS, and under the imitations of Linux, which lack TIOCOUTQ."""
+    return not Lacks(counts_queued_bytes, is_linux_only=True)
+
+
 needs_icmp_errors = needs("ICMP errors for unconnected UDP sockets", reports_icmp_errors)
 needs_tcp_counters = needs("TIOCOUTQ for TCP sockets", counts_queued_bytes)
 needs_pollrdhup = needs("POLLRDHUP", reports_closing_peers)

@@ -6,7 +6,10 @@ import subprocess
 import sys
 from contextlib import contextmanager
 
+import psutil
 import pytest
+
+from tests.interop.processes import wait_until
 
 PROGRAM = """
 import signal; signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -40,6 +43,9 @@ def waiting_command(command, directory):
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGINT, 130), (signal.SIGTERM, -15)])
 def test_interrupted_command_warns(command, number, status, tmp_path):
     with waiting_command(command, tmp_path) as (process, _):
+        # Python does not interrupt a blocking call for a signal that arrives just before it.
+        state = psutil.Process(process.pid).status
+        wait_until(lambda: state() == psutil.STATUS_SLEEPING, what="the command waits")
         process.send_signal(number)
         assert COMMANDS[command] in process.communicate(timeout=60)[1]
         assert process.returncode == status

@@ -259,6 +259,9 @@ def test_peer_that_does_not_read_uses_bounded_memory() -> None:
         packed = msgpack.packb([0, 1, "echo", body, 1000])
         frame = struct.pack(">I", len(packed)) + packed
         while not server.counters["dropped.stalled"]:
+            if writer.is_closing():
+                # On a slow interface, the same short timeout can expire within a frame first.
+                _, writer = await asyncio.open_connection(*to)
             if writer.transport.get_write_buffer_size() < 1_000_000:
                 writer.write(frame)
             assert all(one.held_bytes < 1_000_000 for one in server.connections)
