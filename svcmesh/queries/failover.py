@@ -197,7 +197,8 @@ class QueryFailover:
         in_flight: dict[asyncio.Task[QueryResult], tuple[int, str]] = {}
         asked: set[str] = set()
         failed: set[str] = set()
-        answered_by, hedge_after_s = "", 0.0
+        latest: asyncio.Task[QueryResult] | None = None
+        answered_by, hedge_after_s, hedge_at = "", 0.0, 0.0
 
         def next_candidate() -> str | None:
             found = candidates(query, others, lambda dc: dc in failed or self._remote.is_silent(dc))
@@ -205,16 +206,21 @@ class QueryFailover:
 
         try:
             while (datacenter := next_candidate()) or in_flight:
-                if datacenter:
+                now = self._loop.time()
+                # An earlier datacenter's failure must not shorten the wait for the latest one.
+                if datacenter and (now >= hedge_at or latest not in in_flight):
                     asked.add(datacenter)
                     work = self._query_datacenter(datacenter, query, limit)
-                    in_flight[self._loop.create_task(work)] = len(asked), datacenter
+                    latest = self._loop.create_task(work)
+                    in_flight[latest] = len(asked), datacenter
                     hedge_after_s = HEDGE_DELAY_S + self._remote.round_trip_s(datacenter)
-                    if self._remote.is_silent(datacenter):
-                        continue  # Waiting for it would make the caller take its stale result.
+                    # Waiting for a silent one would make the caller take its stale result.
+                    hedge_at = now if self._remote.is_silent(datacenter) else now + hedge_after_s
+                    continue
                 # The timeout applies without a next candidate too, because silence can add one.
+                timeout_s = hedge_at - now if now < hedge_at else hedge_after_s
                 done, _ = await asyncio.wait(
-                    in_flight, timeout=hedge_after_s, return_when=asyncio.FIRST_COMPLETED
+                    in_flight, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
                 )
                 for task in sorted(done, key=in_flight.__getitem__):
                     number, datacenter = in_flight.pop(task)

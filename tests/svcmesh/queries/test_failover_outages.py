@@ -14,7 +14,7 @@ from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.net.rpc import RpcError
 from svcmesh.queries import result_cache
 from svcmesh.queries.codec import ExecuteNamedQuery
-from svcmesh.queries.failover import QueryFailover, Requester
+from svcmesh.queries.failover import HEDGE_DELAY_S, QueryFailover, Requester
 from svcmesh.queries.remote_methods import QueryMethods
 from svcmesh.queries.result_cache import QueryUnavailableError
 from tests import virtual
@@ -285,3 +285,22 @@ async def test_result_is_empty_only_if_the_nearest_datacenters_respond():
     with pytest.raises(QueryUnavailableError, match="datacenter dc2"):
         await world.failover.execute(query, limit=0)
     assert world.calls == ["dc2", "dc2", "dc3"]
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+@pytest.mark.parametrize(("second_s", "expected"), [(0.2, "dc3"), (60, "dc4")])
+@virtual.in_virtual_time
+async def test_second_choice_gets_its_full_time_while_the_first_fails(
+    is_silent, second_s, expected
+):
+    world, loop = World(), asyncio.get_running_loop()
+    world.with_instance("dc3", "second")
+    world.with_instance("dc4", "third")
+    world.fail("dc2")
+    world.silent = {"dc2"} if is_silent else set()
+    second_asked_s = 0 if is_silent else HEDGE_DELAY_S
+    world.delays_s = {"dc2": second_asked_s + 0.1, "dc3": second_s}
+    began_at = loop.time()
+    query = query_record("q", datacenters=("dc2", "dc3", "dc4"))
+    assert (await world.failover.execute(query, limit=0)).datacenter == expected
+    assert loop.time() - began_at < second_asked_s + HEDGE_DELAY_S + 0.05
