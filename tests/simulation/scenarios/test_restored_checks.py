@@ -1,5 +1,7 @@
 """Which results of health checks survive a restart of the agent, or a reboot of its host."""
 
+import errno
+
 import pytest
 
 from tests.simulation.node import Node
@@ -61,3 +63,32 @@ def test_crash_loop_does_not_prolong_the_configured_status_of_a_ttl_check(cluste
         statuses.append(status(s1))
         cluster.advance(1.5)
     assert statuses == ["passing"] * 4 + ["critical"]
+
+
+def heartbeat(node):
+    return node.http("PUT", "agent/check/pass/service:web").status
+
+
+def test_heartbeats_that_confirm_a_restored_status_succeed_with_a_full_disk(cluster):
+    (s1,) = cluster.start("s1")
+    s1.register("web", 80, Check={"TTL": "600s"})
+    heartbeat(s1)
+    restart(s1, Node.stop)
+    cluster.advance(3)
+    s1.disk_error = errno.ENOSPC
+    assert [heartbeat(s1) for _ in range(3)][1:] == [200, 200]
+
+
+def test_heartbeats_succeed_again_once_their_status_was_saved_in_the_background(cluster):
+    _, c1 = cluster.start("s1 c1")
+    c1.register("web", 80, Check={"TTL": "600s", "Status": "passing"})
+    c1.disk_error = errno.ENOSPC
+    assert [heartbeat(c1), heartbeat(c1)] == [500, 500]
+    c1.disk_error = 0
+    cluster.advance(30)
+    c1.disk_error = errno.ENOSPC
+    assert heartbeat(c1) == 200
+    c1.kill()
+    c1.disk_error = 0
+    c1.start()
+    assert status(c1) == "passing"
