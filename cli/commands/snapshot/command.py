@@ -32,8 +32,8 @@ snapshot: Final = LazyGroup(
 
 RESTORE_WARNING: Final = """\
 The restore may still complete. To check, look for "snapshot restore" in the log of this agent,
-which records at the level INFO when a restore starts and how it ends. Agents before 1.9.0 do not.
-If the log does not show how it ended, assume that the data may or may not have been replaced."""
+which records at INFO level when a restore starts and how it ends. Agents before 1.9.0 do not.
+If the log does not show how it ended, check the data before you repeat the restore."""
 
 
 @snapshot.subcommand("Save a snapshot to a file", arguments="FILE")
