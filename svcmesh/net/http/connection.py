@@ -16,6 +16,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.transports import break_transport_cycle, close_once, socket_transport
 from svcmesh.lib.loop.write_steps import abandon
 from svcmesh.net.http.encoding import TEXT_HEADERS
@@ -473,10 +474,14 @@ class Connection(asyncio.Protocol):
                     await self._write_stream(request, answer)
                 case None:
                     pass
-        except Exception:
+        except Exception as error:
             # It is too late to send an error response.
-            logger.exception(
-                "failed to send the response: %s %s", request.method, redact_target(request.target)
+            logger.error(
+                "failed to send the response: %s %s: %s",
+                request.method,
+                redact_target(request.target),
+                error,
+                exc_info=not isinstance(error, SvcmeshError),
             )
             self._transport.abort()
         if self._current is request:

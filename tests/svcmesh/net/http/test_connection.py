@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 
 import pytest
 
+from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.write_steps import must_finish, several_steps
 from svcmesh.net.http import connection as connection_module
 from svcmesh.net.http import server as server_module
@@ -246,6 +247,22 @@ def test_stream_is_framed_correctly_for_each_http_version(
         assert body == (b"2\r\nhe\r\n3\r\nllo\r\n0\r\n\r\n" if is_chunked else b"hello")
 
     run(lambda _: Stream(pieces(), {}, size_bytes), scenario)
+
+
+@pytest.mark.parametrize(("kind", "is_bug"), [(SvcmeshError, False), (ValueError, True)])
+def test_failed_stream_is_cut_short_and_logs_a_traceback_only_for_a_bug(kind, is_bug, caplog):
+    async def pieces():
+        yield b"first"
+        raise kind("the source is gone")
+
+    async def scenario(peer):
+        peer.writer.write(GET)
+        with pytest.raises((asyncio.IncompleteReadError, ConnectionResetError)):
+            await peer.reader.readuntil(b"first\r\n0\r\n\r\n")
+
+    run(lambda _: Stream(pieces(), {}), scenario)
+    assert "GET /a: the source is gone" in caplog.text
+    assert ("Traceback" in caplog.text) == is_bug
 
 
 def test_stream_applies_backpressure_and_closes_on_disconnect() -> None:
