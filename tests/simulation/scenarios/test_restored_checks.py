@@ -69,14 +69,17 @@ def heartbeat(node):
     return node.http("PUT", "agent/check/pass/service:web").status
 
 
-def test_heartbeats_that_confirm_a_restored_status_succeed_with_a_full_disk(cluster):
+@pytest.mark.parametrize(("restored", "expected"), [("pass", 200), ("warn", 500)])
+def test_heartbeats_with_a_full_disk_succeed_only_if_they_confirm_the_restored_status(
+    cluster, restored, expected
+):
     (s1,) = cluster.start("s1")
     s1.register("web", 80, Check={"TTL": "600s"})
-    heartbeat(s1)
+    s1.put(f"agent/check/{restored}/service:web")
     restart(s1, Node.stop)
     cluster.advance(3)
     s1.disk_error = errno.ENOSPC
-    assert [heartbeat(s1) for _ in range(3)][1:] == [200, 200]
+    assert [heartbeat(s1) for _ in range(3)][1:] == [expected, expected]
 
 
 def test_heartbeats_succeed_again_once_their_status_was_saved_in_the_background(cluster):
