@@ -235,7 +235,7 @@ class NameCache(Generic[R]):
 
     def _update(self, entry: CachedName[R], found: Found) -> None:
         entry.version, entry.is_stale, entry.current_at = found.version, False, self._loop.time()
-        # Consul, and servers of 1.7.0, send an unchanged result in full.
+        # Consul sends an unchanged result in full.
         if found.is_unchanged or (digest := digest_of(found)) == entry.digest:
             return
         self._change_count += 1
