@@ -161,7 +161,7 @@ def evaluate(
     knows_all_stages = True
 
     def decide(step: Step, stage: Stage, chosen: list[Choice[Local]]) -> Decision[Local] | None:
-        narrowed = [_narrow(policy, source, client, choice, step) for choice in chosen]
+        narrowed = [narrow(policy, source, client, choice, step) for choice in chosen]
         choices = tuple(choice for choice in narrowed if choice is not None)
         return (
             Decision(step, choices, stage, tuple(reached)) if len(choices) == len(chosen) else None
@@ -169,7 +169,7 @@ def evaluate(
 
     def use(stage: Stage, found: Iterable[Found[Local]]) -> Decision[Local] | None:
         step = Step.TARGETS if stage.kind is StageKind.TARGETS else Step.FAILOVER
-        return decide(step, stage, _with_instances(found))
+        return decide(step, stage, with_instances(found))
 
     def is_unreachable(_datacenter: str) -> bool:
         """Return whether the nearest datacenter that was just looked up has failed to respond."""
@@ -182,7 +182,7 @@ def evaluate(
         if isinstance(stage, Unreachable):
             knows_all_stages = False
             break
-        found = _look_up(source, (one for one in stage.targets if one.weight))
+        found = look_up(source, (one for one in stage.targets if one.weight))
         if found is None:
             return None
         reached.append((stage, found))
@@ -194,10 +194,10 @@ def evaluate(
     if policy.fails_open:
         stage = reached[0][0]
         local = (one for one in stage.targets if one.weight and not one.target.datacenter)
-        found = _look_up(source, local, includes_failing=True)
+        found = look_up(source, local, includes_failing=True)
         if found is None:
             return None
-        if failing := [replace(one, are_healthy=False) for one in _with_instances(found)]:
+        if failing := [replace(one, are_healthy=False) for one in with_instances(found)]:
             return decide(Step.FAIL_OPEN, stage, failing)
     lost = [
         one.result for _, found in reached for one in found if isinstance(one.result, Unreachable)
@@ -262,7 +262,7 @@ def _all_stages(
             yield from nearest_stages(policy, others.nearest(policy.nearest_n, is_unreachable))
 
 
-def _look_up(
+def look_up(
     source: Source[Local], targets: Iterable[StageTarget], *, includes_failing: bool = False
 ) -> tuple[Found[Local], ...] | None:
     """Return the instances of each target, or None if any of them must be fetched first.
@@ -282,7 +282,7 @@ def _look_up(
     return tuple(found) if is_complete else None
 
 
-def _with_instances(found: Iterable[Found[Local]]) -> list[Choice[Local]]:
+def with_instances(found: Iterable[Found[Local]]) -> list[Choice[Local]]:
     return [
         Choice(one.of, one.result)
         for one in found
@@ -300,7 +300,7 @@ def _with_last_known(found: Iterable[Found[Local]], *, since: float) -> list[Cho
     ]
 
 
-def _narrow(
+def narrow(
     policy: RoutingRecord, source: Source[Local], client: Client, choice: Choice[Local], step: Step
 ) -> Choice[Local] | None:
     """Restrict a local target to the client's node, zone or region, as `Prefer` requests.
