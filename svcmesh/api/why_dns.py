@@ -29,12 +29,12 @@ from svcmesh.queries.selection import Selection
 from svcmesh.routing.answers import instance_answer
 from svcmesh.routing.explanation import (
     SUSPECTED,
-    UNREACHED,
     DnsExplainer,
     Explanation,
     Verdict,
     add_remote,
 )
+from svcmesh.routing.reasons import UNREACHED
 from svcmesh.routing.remote import RemoteName
 
 _TYPES: Final = {"": None, "SRV": None, "A": A, "AAAA": AAAA}
@@ -228,8 +228,11 @@ async def _omitted_suspects(
     if call.components.view.suspects.avoided:  # The web UI polls this, and there rarely are any.
         found = await explainer.explain(service, call.param("tag") or None, type_)
         if found.routed is None or result_filter_of(call).policy(found.routed.policy):
-            reasons = SUSPECTED, UNREACHED
-            omitted = {row: one for row, one in found.local.items() if one.other in reasons}
+            omitted = {
+                row: one
+                for row, one in found.local.items()
+                if one.reasons in ([SUSPECTED], [UNREACHED])
+            }
     entries = await collect(_entries(Explanation(None, omitted, []), result_filter_of(call)))
     return await json_response(call, Rows(entries, dict, name="Instances"))
 

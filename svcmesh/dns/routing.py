@@ -18,7 +18,8 @@ from svcmesh.catalog.records import RoutingRecord
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.dns.suspects import SuspectFilter
-from svcmesh.routing.evaluation import Choice, Decision, Step, evaluate, local_services
+from svcmesh.routing.evaluation import Choice, Decision, Step, local_services
+from svcmesh.routing.reach import ReachEvaluator
 from svcmesh.routing.remote import RemoteLookup, RemoteTargets
 from svcmesh.routing.selectors import Client, Selector, locate_client
 
@@ -54,6 +55,7 @@ class RoutedNames:
         `suspects` is applied to the local instances that the evaluation has chosen.
         """
         self._suspects = suspects
+        self._evaluator = ReachEvaluator(view.suspects, _nodes_of)
         self._view, self._pools, self._remote = view, pools, remote
         self._datacenter = view.datacenter.lower()
         self._routes: dict[str, dict[bytes, Route]] = {}
@@ -73,7 +75,7 @@ class RoutedNames:
             return route
         client = self._locate(address).client if policy.prefer else Client()
         source = _PoolSource(self._datacenter, self._pools, RemoteLookup(self._remote))
-        decision = evaluate(policy, source, client)
+        decision = self._evaluator.evaluate(policy, source, client)
         if decision is None:
             return PendingLookup(partial(self._finish, policy, source, client))
         route = self._to_route(policy, decision, CacheValidity())
@@ -99,7 +101,7 @@ class RoutedNames:
     async def _finish(self, policy: RoutingRecord, source: "_PoolSource", client: Client) -> Route:
         while True:
             await source.wait()
-            if (decision := evaluate(policy, source, client)) is not None:
+            if (decision := self._evaluator.evaluate(policy, source, client)) is not None:
                 return self._to_route(policy, decision, None)
 
     def _to_route(
@@ -170,6 +172,10 @@ class RoutedNames:
         if self._locations and any(True for _ in nodes):
             self._locations.clear()
         self.drop_dependents(rows)
+
+
+def _nodes_of(pool: ServicePool) -> Iterable[str]:
+    return (one.node.name for one in pool.instances())
 
 
 class _PoolSource:

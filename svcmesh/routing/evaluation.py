@@ -139,6 +139,8 @@ class Decision(Struct, Generic[Local], frozen=True):
     """The stage that the choices belong to."""
     reached: tuple[tuple[Stage, tuple[Found[Local], ...]], ...]
     """The stages that were looked up, in order, with their results."""
+    silent_nodes: frozenset[str] = frozenset()
+    """The nodes that this agent does not reach, if that has changed the decision (`reach.py`)."""
 
     @property
     def is_split(self) -> bool:
@@ -161,7 +163,7 @@ def evaluate(
     knows_all_stages = True
 
     def decide(step: Step, stage: Stage, chosen: list[Choice[Local]]) -> Decision[Local] | None:
-        narrowed = [narrow(policy, source, client, choice, step) for choice in chosen]
+        narrowed = [narrow(policy, source, client, choice) for choice in chosen]
         choices = tuple(choice for choice in narrowed if choice is not None)
         return (
             Decision(step, choices, stage, tuple(reached)) if len(choices) == len(chosen) else None
@@ -301,12 +303,17 @@ def _with_last_known(found: Iterable[Found[Local]], *, since: float) -> list[Cho
 
 
 def narrow(
-    policy: RoutingRecord, source: Source[Local], client: Client, choice: Choice[Local], step: Step
+    policy: RoutingRecord,
+    source: Source[Local],
+    client: Client,
+    choice: Choice[Local],
+    *,
+    is_excluded: Callable[[Choice[Local]], bool] = lambda _: False,
 ) -> Choice[Local] | None:
     """Restrict a local target to the client's node, zone or region, as `Prefer` requests.
 
-    The closest of these that has enough instances is used. If none has, the target is not
-    restricted. Return None if `source` has to fetch instances first.
+    The closest of these that has enough instances and is not excluded is used. Without one, the
+    target is not restricted. Return None if `source` has to fetch instances first.
     """
     if not policy.prefer or choice.of.target.datacenter:
         return choice
@@ -314,10 +321,12 @@ def narrow(
         if (scope := scope_of(client, level)) is None:
             continue
         near = source.local(
-            replace(choice.of.selector, includes_failing=step is Step.FAIL_OPEN, scope=scope)
+            replace(choice.of.selector, includes_failing=not choice.are_healthy, scope=scope)
         )
         if near is None:
             return None
         if len(near) >= (1 if level is Level.NODE else policy.min_healthy):
-            return replace(choice, instances=near, scope=scope)
+            narrowed = replace(choice, instances=near, scope=scope)
+            if not is_excluded(narrowed):
+                return narrowed
     return choice

@@ -25,6 +25,7 @@ from svcmesh.routing.answers import node_answer, weighted_answer
 from svcmesh.routing.evaluation import Choice, local_services
 from svcmesh.routing.reasons import (
     DNS_CREDENTIAL,
+    UNREACHED,
     address_reason,
     check_reason,
     has_ip_address,
@@ -35,7 +36,6 @@ from svcmesh.routing.selectors import Selector
 from svcmesh.routing.status import policy_reason
 
 SUSPECTED: Final = "its node is suspected to have failed"
-UNREACHED: Final = "this agent is cut off from most other agents, and does not reach its node"
 
 
 class DnsRules(Struct, frozen=True):

@@ -15,6 +15,7 @@ from svcmesh.catalog.view.rows import SERF_CHECK_ID
 
 DNS_CREDENTIAL: Final = "the agent's ACL token for DNS"
 """Begins the reason for an instance that this token cannot read."""
+UNREACHED: Final = "this agent is cut off from most other agents, and does not reach its node"
 
 
 def check_reason(check_id: str, status: str, output: str = "") -> str:

@@ -1,7 +1,7 @@
 """Evaluates routing policies on catalog rows, for callers that bring their own ACL token."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -20,7 +20,8 @@ from svcmesh.catalog.view.topics import Topic, policy_topic, selection_topics
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.distances import OtherDatacenters
 from svcmesh.lib.loop.time_slicing import TimeSlicer, collect
-from svcmesh.routing.evaluation import Choice, Decision, Unreachable, evaluate, local_services
+from svcmesh.routing.evaluation import Choice, Decision, Unreachable, local_services
+from svcmesh.routing.reach import ReachEvaluator
 from svcmesh.routing.remote import RemoteLookup, RemoteTargets
 from svcmesh.routing.selectors import Client, Selector, client_topics, locate_client, weight_of
 
@@ -68,6 +69,7 @@ class Router:
     ) -> None:
         self._view, self._remote, self._only_passing = view, remote, only_passing
         self.datacenter = view.datacenter.lower()
+        self._evaluator = ReachEvaluator(view.suspects, _nodes_of)
 
     @property
     def only_passing(self) -> bool:
@@ -143,6 +145,7 @@ class Router:
             RemoteLookup(self._remote, caller.token, permissions),
             locate_client(self._view, caller.address, caller.agent),
             caller.authorizer,
+            evaluator=self._evaluator,
             only_passing=self.only_passing,
         )
 
@@ -165,8 +168,10 @@ class _Evaluation:
         client: Client,
         authorizer: Authorizer,
         *,
+        evaluator: ReachEvaluator[Rows],
         only_passing: bool,
     ) -> None:
+        self._evaluator = evaluator
         self.datacenter, self._instances = datacenter, instances
         self.remote, self.nearest = lookup.remote, lookup.nearest
         self._policy, self._lookup, self._client = policy, lookup, client
@@ -188,7 +193,7 @@ class _Evaluation:
 
     def attempt(self) -> Routed | None:
         """Return the result, or None if instances must be fetched or scanned first."""
-        decision = evaluate(self._policy, self, self._client)
+        decision = self._evaluator.evaluate(self._policy, self, self._client)
         if decision is None:
             return None
         return Routed(self._policy, decision, self._client, self._lookup.is_used)
@@ -203,6 +208,10 @@ class _Evaluation:
 
     def _test(self, selector: Selector) -> Callable[[ServiceRow], bool]:
         return _row_test(selector, self._authorizer, only_passing=self._only_passing)
+
+
+def _nodes_of(rows: Rows) -> Iterable[str]:
+    return (row.node.name for row in rows)
 
 
 def _row_test(

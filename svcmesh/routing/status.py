@@ -20,6 +20,7 @@ from svcmesh.routing.evaluation import (
 )
 from svcmesh.routing.families import family_warnings
 from svcmesh.routing.names import split_name
+from svcmesh.routing.reasons import UNREACHED
 from svcmesh.routing.router import Routed, Router, Rows
 from svcmesh.routing.selectors import Level, location_of, scope_of
 
@@ -157,6 +158,8 @@ def policy_reason(routed: Routed, datacenter: str, row: ServiceRow) -> str:
     stage, of = next((pair for pair in matching if pair[0] == decision.stage), matching[0])
     if not of.weight:
         return f"target {of.target.name} has weight 0"
+    if row.node.name in decision.silent_nodes:
+        return UNREACHED
     if stage == decision.stage:
         scope = next((one.scope for one in decision.choices if one.of == of), None)
         if scope is None or scope_of(location_of(row), scope.level) == scope:
@@ -169,4 +172,6 @@ def policy_reason(routed: Routed, datacenter: str, row: ServiceRow) -> str:
     if found is None:
         return f"failover {of.target.name} is not needed"
     count = sum(one.healthy_count for one in found)
+    if count and decision.silent_nodes:
+        return "this agent is cut off from most other agents, and prefers a target that it reaches"
     return f"too few healthy instances: {count} of {routed.policy.min_healthy}" if count else ""

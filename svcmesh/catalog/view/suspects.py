@@ -1,6 +1,6 @@
 """The nodes that have probably failed or are out of reach, but are not declared failed."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from dnsserver.addresses import pack_address
 from dnsserver.suspects import may_omit
@@ -14,7 +14,8 @@ class Suspects:
     from nearly all others, and does not reach it (`gossip/swim/small_side.py`).
 
     Neither changes a health status, or any topic except `suspects_topic`. Instances are omitted as
-    the last step of a lookup, so that never causes a failover.
+    the last step of a lookup, so a suspicion never causes a failover. Only silent nodes can change
+    the choice of a routing policy (`svcmesh/routing/reach.py`).
     """
 
     def __init__(self) -> None:
@@ -26,6 +27,15 @@ class Suspects:
         self._reached: frozenset[str] = frozenset()
         self._is_omitting = True
         self._listeners: list[Callable[[str], None]] = []
+
+    @property
+    def silent(self) -> frozenset[str]:
+        """The silent nodes, or none if omitting is disabled."""
+        return self._silent if self._is_omitting else frozenset()
+
+    def reaches_any(self, nodes: Iterable[str]) -> bool:
+        """Return whether one of `nodes` has answered this cut-off agent, and is not suspected."""
+        return bool(self._reached.intersection(nodes) - self.names)
 
     def listen(self, on_change: Callable[[str], None]) -> None:
         """Call `on_change` with a node's name after it may have entered or left either set."""
@@ -53,7 +63,7 @@ class Suspects:
         remaining instances, those on suspected nodes are omitted if `may_omit` allows that.
         """
         silent: set[str] = set()
-        if self._silent and are_healthy and self._reached.intersection(nodes) - self.names:
+        if self._silent and are_healthy and self.reaches_any(nodes):
             silent = self.avoided & self._silent.intersection(nodes)
         rest = [name for name in nodes if name not in silent]
         suspected = [name for name in rest if name in self.names and name in self.avoided]

@@ -7,7 +7,7 @@ import { to } from "./router.js";
 /** The state, title and explanation of each step. */
 const STEPS = {
   targets: ["healthy", "Normal", "The targets receive the traffic."],
-  failover: ["degraded", "Failover", "The targets have too few healthy instances."],
+  failover: ["degraded", "Failover", "The targets have too few healthy instances that this agent can reach."],
   "fail-open": ["outage", "Fail open", "Nothing is healthy, so failing instances are returned."],
   stale: ["outage", "Stale", "The last known instances of an unreachable datacenter are returned."],
   unreachable: ["outage", "Unreachable", "Nothing is healthy, and a datacenter is unreachable."],

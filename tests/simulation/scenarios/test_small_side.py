@@ -40,3 +40,37 @@ def test_cut_off_client_prefers_its_own_instance_in_every_lookup(cluster):
     cluster.heal()
     cluster.advance(1)
     assert_all_return([81, 82, 83])
+
+
+def test_policies_on_a_cut_off_client_choose_the_instance_in_reach(cluster):
+    s1, c1, c2, _ = cluster.start("s1 c1 c2 c3", locality={"region": "eu", "zone": "a"})
+    c1.register("db", 81, Tags=["primary"], Locality={"Region": "eu", "Zone": "b"})
+    c2.register("db", 82, Tags=["replica"])
+    external = {"Service": "hosted", "Port": 83}
+    s1.put("catalog/register", {"Node": "cloud", "Address": "10.9.0.1", "Service": external})
+    replica, primary = {"Name": "replica.db"}, {"Name": "primary.db"}
+    failovers = ["db.service.dc2", "hosted", "primary.db"]
+    s1.put("routing/reads", {"Targets": [replica], "Failover": failovers})
+    s1.put("routing/split", {"Targets": [replica, primary]})
+    s1.put("routing/db", {"Prefer": "zone"})
+    cluster.advance(3)
+
+    def assert_returns(**expected_by_name):
+        for name, expected in expected_by_name.items():
+            assert c1.dns(f"{name}.service") == ("NOERROR", expected), name
+            assert ports(c1.get(f"health/service/{name}?routed")) == expected, name
+
+    def reasons(name):
+        return {one["Port"]: one["Reasons"] for one in c1.get(f"agent/why/dns/{name}")["Instances"]}
+
+    assert_returns(reads=[82], split=[81, 82], db=[82])
+    cluster.isolate(c1)
+    cluster.wait_until(lambda: c1.dns("db.service").values == [81], within_s=8)
+    assert_returns(reads=[81], split=[81], db=[81])
+    assert reasons("db") == reasons("split") == {81: [], 82: [UNREACHED]}
+    assert reasons("db?suspected") == reasons("reads?suspected") == {82: [UNREACHED]}
+    assert "prefers a target that it reaches" in reasons("reads")[83][0]
+    assert "replica.db has too few instances in reach" in str(c1.get("agent/doctor"))
+    cluster.heal()
+    cluster.advance(1)
+    assert_returns(reads=[82], split=[81, 82], db=[82])
