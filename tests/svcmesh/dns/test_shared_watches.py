@@ -409,3 +409,14 @@ async def test_server_takes_no_watch_for_a_name_that_never_resolved():
     assert await count(server.agent(), "unknown") == 0
     await asyncio.sleep(1)
     assert not server.there.waiting
+
+
+@in_virtual_time
+@pytest.mark.parametrize("token", ["shared", "known only in dc2"])
+async def test_new_name_is_refused_without_a_request_while_its_datacenter_is_silent(token):
+    server = Server(Tokens(shared=EVERYTHING))
+    server.hears_nothing = True
+    assert await count(server.agent(token=lambda: token)) is UNREACHABLE
+    assert server.there.calls == []
+    server.hears_nothing = False
+    assert await count(server.agent(token=lambda: token)) == 1
