@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from gossip.config import GossipConfig, PoolConfig, SerfConfig, SwimConfig, lan, local, wan
     from gossip.driver import (
+        Ending,
         Gossip,
         JoinResult,
         KeyReport,
@@ -70,6 +71,7 @@ __all__ = [
     "Address",
     "ConfigError",
     "Coordinate",
+    "Ending",
     "Event",
     "Gossip",
     "GossipConfig",
