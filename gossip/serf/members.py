@@ -124,6 +124,10 @@ class Members:
                 self._note_change(member.name)
         self.revision += 1
 
+    def is_restored(self, name: MemberName) -> bool:
+        """Return whether a member is listed as failed only because of `restore_failed`."""
+        return name in self._restored and name in self._failed
+
     def confirm_restored(self, known: Container[MemberName]) -> None:
         """Reap restored failed members that are not in `known`, a peer's newer member list."""
         if not self.keeps_restored:

@@ -148,6 +148,19 @@ def test_adding_known_peers_skips_listed_members_and_keeps_known_addresses():
     assert bench.machine.failed_peers() == [known, new]
 
 
+def test_adding_known_peers_includes_members_that_have_been_failed_since_before_a_restart():
+    before, bench = Bench(members=3), Bench(members=0)
+    for peer in "m1", "m2", "m3":
+        before.receive(dead(peer, 1, "m9"))
+    bench.machine.recall_failed(before.machine.failed())
+    bench.machine.force_leave("m2", prune=False, now=0)
+    for message in alive(3, 2), dead("m3", 2, "m9"):
+        bench.receive(message)
+    bench.machine.forget_peers(["m3"])
+    bench.machine.add_known_peers(before.machine.peers(), now=0)
+    assert bench.machine.failed_peers() == [Peer("m1", address(1))]
+
+
 def test_failed_peer_replaces_those_with_its_name_or_its_address():
     peers = FailedPeers(size_max=9)
     for peer, number in ("a", 1), ("b", 2), ("a", 2), ("c", 1):

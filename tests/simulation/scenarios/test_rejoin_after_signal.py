@@ -5,6 +5,8 @@ import socket
 
 import pytest
 
+from svcmesh.cluster.lan.peers import LAN_FILES, unpack_peers
+
 slow = pytest.mark.slow
 ADVICE = "svcmesh join ADDRESS"
 
@@ -159,3 +161,12 @@ def test_former_peer_that_was_wiped_and_moved_to_another_pool_is_not_joined(clus
     c1.start()
     cluster.advance(30)
     assert (c1.members(), c2.members()) == (["c1"], ["c2", "c7", "c8"])
+
+
+def test_client_that_dials_its_former_peers_remembers_a_server_that_had_failed(cluster):
+    c1, c2 = start_without_server(cluster)
+    c1.restart()
+    wait_for_rejoin(cluster, c1, c2, 3)
+    c1.stop()
+    saved = unpack_peers((c1.data_dir / LAN_FILES.peers).read_bytes())
+    assert ({peer.name for peer in saved.peers}, saved.servers) == ({"c2", "s1"}, {"s1"})
