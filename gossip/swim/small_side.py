@@ -12,6 +12,10 @@ the pool. This test takes a few seconds in all. Its steps are one probe timeout 
    and starts a push/pull with its sender. That fetches the refutations that the outage has
    dropped, without which the local member's own suspicions would still time out.
 
+A new process has never reached the silent members, so a firewall may always have blocked them. It
+consults its neighbors instead: it also stops if a dependent answers in step 1, and it pings through
+ordinary members in step 3 if no hub has answered.
+
 The result goes only to the application, as `ReachChanged`. It is not gossiped and changes no
 member's state, so a wrong result cannot affect other members.
 """
@@ -63,11 +67,15 @@ class SmallSideDetector:
         self.silent: dict[Address, MemberEntry] = {}
         """The members that have not answered since the test began. Empty between tests."""
         self._silent_count_min = 0.0
+        self._lacks_history = False
+        """Whether the result relies on the silence of members that TCP has never reached."""
         self._reached: list[MemberEntry] = []
         self._pinged: dict[SeqNo, Address] = {}
         """The targets in steps 1 and 2. A host may send its ack from another of its addresses."""
         self._stop_seq_no = SeqNo(0)
-        """The number of all pings in steps 3 and 4. Any ack for it ends the test."""
+        """The number of the pings whose ack ends the test, as in steps 3 and 4."""
+        self._untested: dict[SeqNo, MemberEntry] = {}
+        """The target of the latest ping to a member that has joined since the test began."""
         self._dials: dict[int, Address] = {}
         """The latest TCP pings, except those to which the host has not responded at all."""
         self._reported: dict[MemberEntry, Incarnation] = {}
@@ -79,12 +87,11 @@ class SmallSideDetector:
             return
         context = self._context
         peers = [one for one in context.table if one.name != context.name and not one.is_gone]
-        # The silence of a member that was never reached, or is behind a firewall, proves nothing.
-        tested = [
-            one for one in peers if one.tcp_reached and self._topology.presumes_path(one.name)
-        ]
+        # The silence of a member that is behind a firewall proves nothing.
+        tested = [one for one in peers if self._topology.presumes_path(one.name)]
         self._silent_count_min = max(SILENT_COUNT_MIN, SILENT_SHARE_MIN * len(peers))
-        if len(tested) >= self._silent_count_min:
+        self._lacks_history = sum(one.tcp_reached for one in tested) < self._silent_count_min
+        if len(tested) >= self._silent_count_min and len(self._dependents_to_ping) <= BATCH_SIZE:
             self.silent = {one.address: one for one in tested}
             self._stop_seq_no = next(context.seq_nos)
             self._ping_sample(self._sample(FIRST_SAMPLE_SIZE), FIRST_SAMPLE_ROUNDS, now)
@@ -94,6 +101,9 @@ class SmallSideDetector:
         address = self._pinged.get(seq_no, source)
         if seq_no == self._stop_seq_no or (self._reported and address in self.silent):
             self._handle_contact(address, now)
+        elif (member := self._untested.pop(seq_no, None)) is not None:
+            self._reached.append(member)
+            self._report()
         elif (member := self.silent.pop(address, None)) is not None:
             self._reached.append(member)
             if len(self.silent) < self._silent_count_min:
@@ -117,6 +127,11 @@ class SmallSideDetector:
         is_enabled = self._config.ring_pings and self._config.tcp_pings
         return is_enabled and not (self._topology.is_hub or self._topology.is_dependent)
 
+    @property
+    def _dependents_to_ping(self) -> list[MemberEntry]:
+        """The members whose answer would show that the local one may share their firewall."""
+        return [*self._topology.dependents.values()] if self._lacks_history else []
+
     def _handle_contact(self, address: Address, now: float) -> None:
         if self._reported and address in self.silent:
             self._push_pull(address, now)
@@ -127,6 +142,8 @@ class SmallSideDetector:
             self._end()
         elif rounds:
             self._ping_silent(sample)
+            for dependent in self._dependents_to_ping[:BATCH_SIZE]:
+                self._ping(dependent, self._stop_seq_no)
             self._continue_with(partial(self._ping_sample, sample, rounds - 1), now)
         else:
             members = list(self.silent.values())
@@ -142,12 +159,14 @@ class SmallSideDetector:
 
     def _try_other_paths(self, sample: list[MemberEntry], now: float) -> None:
         context, seq_no = self._context, self._stop_seq_no
-        # Using other members as relays too would slow down the recovery from a one-way outage.
-        hubs = [one for one in self._reached if self._topology.is_hub_name(one.name)]
+        # Always using other members as relays would slow down the recovery from a one-way outage.
+        relays = [one for one in self._reached if self._topology.is_hub_name(one.name)]
+        if self._lacks_history and not relays:
+            relays = self._reached
         for member in sample:
             self._dial(member, now)
-            for hub in hubs[:HUBS_ASKED_MAX]:
-                ping_through(context, self._packets, hub, member, seq_no, wants_nack=False)
+            for relay in relays[:HUBS_ASKED_MAX]:
+                ping_through(context, self._packets, relay, member, seq_no, wants_nack=False)
 
         def ping_again(now: float) -> None:
             """Notice a link that has returned since these members were last pinged."""
@@ -171,7 +190,22 @@ class SmallSideDetector:
         hubs = [one for one in self._reported if self._topology.is_hub_name(one.name)]
         for members in filter(None, ([*self._reported], hubs)):
             self._ping(self._context.rng.choice(members), self._stop_seq_no)
+        self._ping_untested()
         self._continue_with(self._watch_by_tcp, now)
+
+    def _ping_untested(self) -> None:
+        """Ping a member that has joined since the test began, to report it as reached too."""
+        context = self._context
+        tested = {context.name, *(one.name for one in (*self.silent.values(), *self._reached))}
+        untested = [
+            one
+            for one in context.table
+            if one.name not in tested and not one.is_gone and self._topology.presumes_path(one.name)
+        ]
+        if untested:
+            seq_no, member = next(context.seq_nos), context.rng.choice(untested)
+            self._untested = {seq_no: member}
+            self._ping(member, seq_no)
 
     def _watch_by_tcp(self, now: float) -> None:
         """Stop reporting the members that have failed or refuted, and dial a remaining one."""
@@ -211,7 +245,7 @@ class SmallSideDetector:
         if self._reported:
             self._emit(ReachChanged(frozenset(), frozenset()))
         self.silent, self._reached, self._reported = {}, [], {}
-        self._pinged, self._dials = {}, {}
+        self._pinged, self._dials, self._untested = {}, {}, {}
 
     def _sample(self, count: int) -> list[MemberEntry]:
         return self._context.rng.sample([*self.silent.values()], min(count, len(self.silent)))

@@ -38,7 +38,7 @@ class Suspects:
         return bool(self._reached.intersection(nodes) - self.names)
 
     def listen(self, on_change: Callable[[str], None]) -> None:
-        """Call `on_change` with a node's name after it may have entered or left either set."""
+        """Call `on_change` with a node's name after its suspicion or reach may have changed."""
         self._listeners.append(on_change)
 
     def update(self, name: str, *, is_suspected: bool) -> None:
@@ -47,7 +47,7 @@ class Suspects:
 
     def set_reach(self, *, silent: frozenset[str], reached: frozenset[str]) -> None:
         """Replace the silent nodes, and those that have answered, which include the local one."""
-        changed = silent ^ self._silent
+        changed = (silent ^ self._silent) | (reached - self._reached)
         self._silent, self._reached = silent, reached
         self._refresh(sorted(changed))
 

@@ -51,11 +51,51 @@ def test_no_test_runs_without_a_setting_that_it_needs(setting):
     assert CutOffBench(8, **{setting: False}).results() == []
 
 
-def test_members_that_tcp_has_never_reached_do_not_count_as_silent():
-    bench = CutOffBench(8)
-    for number in (1, 2, 3):
-        bench.entry(number).tcp_reached = False
-    assert bench.results() == []
+def forget_history(bench):
+    for entry in bench.table:
+        entry.tcp_reached = False
+
+
+def make_dependent(bench, *numbers):
+    bench.context.topology.dependents.update((name(one), bench.entry(one)) for one in numbers)
+
+
+@pytest.mark.parametrize(
+    ("is_new", "dependents", "is_cut_off"),
+    [
+        (True, [], True),
+        (True, [8], True),
+        (True, [1], False),
+        (False, [1], True),
+        (True, [7, 8], False),
+    ],
+)
+def test_members_that_were_never_reached_count_unless_a_dependent_answers(
+    is_new, dependents, is_cut_off
+):
+    bench = CutOffBench(8, near=1, suspicion_mult=100)
+    make_dependent(bench, *dependents)
+    if is_new:
+        forget_history(bench)
+    assert bool(bench.results(30)) == is_cut_off
+
+
+@pytest.mark.parametrize(("count", "is_cut_off"), [(BATCH_SIZE, True), (BATCH_SIZE + 1, False)])
+def test_new_process_concludes_nothing_unless_it_can_ping_all_dependents(count, is_cut_off):
+    bench = CutOffBench(300)
+    forget_history(bench)
+    make_dependent(bench, *range(1, count + 1))
+    assert bool(bench.results()) == is_cut_off
+
+
+@pytest.mark.parametrize("answers", [True, False])
+def test_member_that_joins_later_is_reported_as_reached_once_it_answers(answers):
+    bench = CutOffBench(20, suspicion_mult=100)
+    [first] = bench.results(8)
+    if not answers:
+        bench.silent.add(address(21))
+    bench.receive(alive(21, 1))
+    assert bench.results(3) == [ReachChanged(first.silent, first.reached | {name(21)})] * answers
 
 
 @pytest.mark.parametrize("failure", [REFUSED, TIMEOUT])
@@ -198,6 +238,42 @@ def test_all_hosts_are_back_soon_after_a_one_way_outage(blocked, seed):
         pool.run_for(1)
 
 
+def restart(pool, member, neighbor):
+    member.crash()
+    pool.silent.pop(member, None)
+    member.restart()
+    member.join(neighbor)
+
+
+def test_member_that_restarts_on_a_small_side_omits_the_other_side():
+    pool = FirewalledPool(servers=3, clients=17)
+    member, neighbor = side = pool.clients[:2]
+    rest = split(pool, side)
+    pool.run_for(2)
+    restart(pool, member, neighbor)
+    assert pool.run_until(lambda: has_omitted(pool, [member], rest), limit_s=10)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("is_neighbor_blocked", [True, False])
+def test_restart_behind_an_old_firewall_without_servers_is_not_a_partition(
+    is_neighbor_blocked, seed
+):
+    pool = FirewalledPool(servers=3, clients=13, seed=seed)
+    member, neighbor, *others = pool.clients
+    pool.cut(member, others)
+    if is_neighbor_blocked:
+        pool.cut(neighbor, others)
+    pool.run_for(100)
+    for server in pool.servers:
+        server.crash(host_too=True)
+    pool.run_for(20)
+    restart(pool, member, neighbor)
+    pool.run_for(40)
+    assert pool.silent == {}
+
+
 def test_server_on_the_small_side_does_not_conclude_that_it_is_cut_off():
     pool = FirewalledPool(servers=3, clients=17)
     split(pool, [pool.servers[0], pool.clients[0]])
@@ -263,6 +339,7 @@ NO_PARTITION = {
     "all other agents hang": hang_all_others,
     "new firewall that drops": lambda pool: pool.add_firewall("hub"),
     "new firewall that rejects": lambda pool: pool.add_firewall("hub", rejects=True),
+    "new clients behind a firewall": lambda pool: pool.join_s(2, blocked=pool.clients),
     "recent firewall without servers": lambda pool: lose_servers_behind_firewall(pool, 3),
     "old firewall without servers": lambda pool: lose_servers_behind_firewall(pool, 100),
     "only UDP is blocked": block_udp_while_hosts_die,

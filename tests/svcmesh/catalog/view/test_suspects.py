@@ -52,3 +52,10 @@ def test_suspicion_outlasts_the_silence_of_its_node():
     suspects.listen(changed.append)
     suspects.set_reach(silent=frozenset(), reached=frozenset())
     assert (suspects.avoided, changed) == ({"w"}, [*"wxyz"])
+
+
+def test_listeners_learn_of_a_node_that_is_reached_later():
+    suspects, changed = cut_off(), []
+    suspects.listen(changed.append)
+    suspects.set_reach(silent=frozenset("wxyz"), reached=frozenset("abcd"))
+    assert changed == ["d"]
