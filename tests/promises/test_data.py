@@ -15,10 +15,11 @@ from pathlib import Path
 import pytest
 
 from tests.interop.processes import Svcmesh, fetch, killed_on_exit, wait_until
+from tests.promises.recordings import recordings
 
 pytestmark = pytest.mark.interop
 
-RELEASES = sorted(path.parent.name for path in Path(__file__).parent.glob("*/data.tar.gz"))
+RELEASES = [path.parent.name for path in recordings("data.tar.gz")]
 KEY = base64.b64encode(b"promise-promise-promise-promise!").decode()
 JOINING = ("-encrypt", KEY, "-retry-join", "127.0.0.2", "-retry-interval", "1s")
 SERVERS = {"s1": "127.0.0.2", "s2": "127.0.0.3", "s3": "127.0.0.4"}

@@ -2,14 +2,14 @@
 
 import json
 import tarfile
-from pathlib import Path
 
 import pytest
 
 from tests.interop.processes import wait_until
+from tests.promises.recordings import recordings
 from tests.promises.stored_data import LOCAL_READS, cluster, read, snapshot_request
 
-ARCHIVES = sorted(Path(__file__).parent.glob("*/cluster.tar.gz"))
+ARCHIVES = recordings("cluster.tar.gz")
 
 
 @pytest.fixture(params=ARCHIVES, ids=lambda path: path.parent.name)
