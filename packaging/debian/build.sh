@@ -20,7 +20,7 @@ version=$(sed -n 's/^__version__.*"\(.*\)"/\1/p' svcmesh/__init__.py)
 archive=$output_dir/svcmesh_${version}_linux_$architecture.tar.gz
 # A build with unreleased changes sorts after the last release and before the next one.
 if grep -qx '## Unreleased' CHANGELOG.md; then
-    version+=+git$count.$revision
+    version+="~git$count.$revision"
 fi
 install -d "$root"/{DEBIAN,etc/svcmesh.d/examples} "$root"/usr/{bin,lib/systemd/system} \
     "$root"/usr/share/{svcmesh,doc,bash-completion/completions,zsh/vendor-completions}
