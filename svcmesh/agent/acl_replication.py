@@ -124,7 +124,7 @@ class ReplicationFailure(Struct, frozen=True, array_like=True):
     has_replica: bool = True
     """False if the datacenter has never replicated ACLs."""
     mesh_denial: str = ""
-    """See `AclReplicationStatus`. Servers of release 1.7.0 do not send it."""
+    """See `AclReplicationStatus`."""
 
 
 class GetReplicationFailure(Rpc[ReplicationFailure], frozen=True):

@@ -214,7 +214,7 @@ def _explain_dns_name(client: Client, name: str, parsed: ServiceName | QueryName
             case _:
                 return None
     if verdicts.fails_over and verdicts.remote is None:
-        return None  # An agent of release 1.7.0 does not report the failover.
+        return None  # DNS asked no other datacenter, so there is no failover to explain.
     found = explain_name(client, name, parsed, verdicts)
     if verdicts.fails_over:
         return found | {"FailsOver": True}

@@ -64,10 +64,8 @@ class Gaps:
         """Handle a broadcast page that was just applied. `sender` is None at the tree's root."""
         key = page.is_external, page.origin
         gap = self._gaps.pop(key, None) or _Gap(sender, TREE_REQUESTS if by_tree else 1)
-        # An agent of 1.7.0 sends some pages ahead of writes that its budget still delays.
-        sent_through = page.needs if page.delay is None else page.delay.sent_through
-        gap.after = max(gap.after, min(page.after, sent_through))
-        gap.through = max(gap.through, min(page.needs, sent_through))
+        gap.after = max(gap.after, page.after)
+        gap.through = max(gap.through, page.needs)
         received_through = self._received_through(*key)
         if received_through >= gap.through:
             return

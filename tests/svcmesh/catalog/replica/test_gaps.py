@@ -94,15 +94,6 @@ def test_gap_waits_for_another_peer_that_is_sending_the_log(agent, reply, expect
     assert requests(agent, 0.1) == expected
 
 
-@pytest.mark.parametrize(("sent_through", "expected"), [(1, []), (2, [("a", 1)])])
-def test_only_the_part_of_a_gap_that_no_delay_explains_is_requested(agent, sent_through, expected):
-    agent.receive(broadcast(write(9, delay=Delay(0, sent_through))))
-    assert requests(agent, 0.1) == expected
-    agent.clear()
-    agent.receive(Pages((write(2),), is_answer=True))
-    assert agent.messages(Wants) == []
-
-
 def test_delay_that_has_just_ended_explains_no_gap(agent):
     agent.receive(broadcast(write(2, delay=Delay(0, 2)), write(4)))
     assert requests(agent) == [("a", 2)]
