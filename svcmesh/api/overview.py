@@ -19,7 +19,7 @@ from svcmesh.api.common.hash_blocking import POLL_INTERVAL_S, with_hash_blocking
 from svcmesh.api.common.parameters import flag
 from svcmesh.api.common.permissions import OPEN, checked_by_handler
 from svcmesh.api.components import Call
-from svcmesh.api.problems import list_problems, optional_timestamp
+from svcmesh.api.problems import list_problems, optional_timestamp, summary_of
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.cluster.lan.servers import ServerLiveness
@@ -34,7 +34,6 @@ from svcmesh.diagnostics.detectors.backups import SERVICE as BACKUPS
 from svcmesh.diagnostics.detectors.store import StoreFacts
 from svcmesh.diagnostics.failed_nodes import SEPARATE_MAX
 from svcmesh.diagnostics.findings import Facts
-from svcmesh.diagnostics.headline import headline
 from svcmesh.diagnostics.problems import Severity
 from svcmesh.lib.domains import display_domain
 from svcmesh.lib.golang.formats import format_rfc3339
@@ -151,7 +150,7 @@ async def _overview(call: Call) -> Response:
         "Datacenters": [_datacenter_json(dc) for dc in facts.datacenters],
         "BackupAt": optional_timestamp(last_backup_utc(view, acl_filter)),
         "CertificatesEnd": _earliest_expiry(facts, acl_filter),
-        "Summary": headline(problems),
+        "Summary": summary_of(call, problems),
         "Counts": {
             severity.value: sum(problem.severity is severity for problem in problems)
             for severity in Severity

@@ -8,7 +8,9 @@ import orjson
 
 from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.edits import edits_json, store_edits
+from svcmesh.api.common.explanations import has_discovery
 from svcmesh.api.components import Call
+from svcmesh.diagnostics.headline import headline
 from svcmesh.diagnostics.preceding.changes import PrecedingChange
 from svcmesh.diagnostics.preceding.finder import Preceded, changed_first
 from svcmesh.diagnostics.problems import Cause, Problem
@@ -42,6 +44,11 @@ async def list_problems(
 async def problems_json(call: Call, problems: Sequence[Problem]) -> list[dict[str, object]]:
     """Render problems in the given order."""
     return [problem_json(*pair) for pair in await with_changes(call, problems)]
+
+
+def summary_of(call: Call, problems: Sequence[Problem]) -> str:
+    """Return the headline for the problems from `list_problems`."""
+    return headline(problems, has_discovery=has_discovery(call))
 
 
 def optional_timestamp(at_utc: float | None) -> str | None:

@@ -20,7 +20,7 @@ from svcmesh.api.common.explanations import dns_explainer, uses_consul_catalog
 from svcmesh.api.common.hash_blocking import with_hash_blocking
 from svcmesh.api.common.permissions import AGENT_READ, CATALOG, NODE_READ, ONE_SERVICE
 from svcmesh.api.components import Call
-from svcmesh.api.problems import PROBLEMS_SHOWN, list_problems, problems_json
+from svcmesh.api.problems import PROBLEMS_SHOWN, list_problems, problems_json, summary_of
 from svcmesh.api.why_dns import why_dns, why_query
 from svcmesh.api.why_former import former_instances, former_json
 from svcmesh.catalog.view.change_log import Change
@@ -29,7 +29,6 @@ from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.cluster.lan import suspicion_text
 from svcmesh.diagnostics.detectors.firewalls import dependence_notes, path_problems
 from svcmesh.diagnostics.doctor import MemberReport, MemberStatusReport
-from svcmesh.diagnostics.headline import headline
 from svcmesh.diagnostics.instances import ExplainedCheck, ExplainedInstance
 from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, format_problem
 from svcmesh.diagnostics.redaction import redact_node
@@ -117,7 +116,7 @@ async def doctor(call: Call) -> Response:
     pool = (await components.findings.recent_facts()).pool
     body = {
         "Node": components.config.node_name,
-        "Summary": headline(problems),
+        "Summary": summary_of(call, problems),
         "Healthy": is_healthy and not any(member.problems for member in members),
         "Problems": [format_problem(problem) for problem in problems[:PROBLEMS_SHOWN]],
         "Details": details,

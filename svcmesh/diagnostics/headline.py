@@ -4,8 +4,9 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Final
 
+from dnsserver.directory import SERVER_SERVICE
 from svcmesh.diagnostics.failed_nodes import describe_failures, is_zone_down
-from svcmesh.diagnostics.problems import Problem, Severity, Subject, subject_label
+from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, subject_label
 from svcmesh.diagnostics.redaction import HIDDEN
 from svcmesh.diagnostics.references import addresses_in
 from svcmesh.lib.phrases import replace_unprintable
@@ -23,9 +24,22 @@ _STATES: Final = {
 }
 
 
-def headline(problems: Sequence[Problem]) -> str:
-    """Summarize the result of `arrange_problems` in one sentence; empty without problems."""
-    return replace_unprintable(_summarize(problems), keep="") if problems else ""
+def headline(problems: Sequence[Problem], *, has_discovery: bool = False) -> str:
+    """Summarize the result of `arrange_problems` in one sentence; empty without problems.
+
+    `has_discovery` says that this agent answers lookups from a complete catalog. The headline
+    mentions that during an outage of the store, which a reader could take for a total outage.
+    """
+    if not problems:
+        return ""
+    text = _summarize(problems)
+    if has_discovery and _is_store_down(problems) and not problems[0].is_listed_first:
+        text += "; service discovery continues on this agent"
+    return replace_unprintable(text, keep="")
+
+
+def _is_store_down(problems: Sequence[Problem]) -> bool:
+    return any(one.subject is Subject.STORE and one.severity is Severity.OUTAGE for one in problems)
 
 
 def _summarize(problems: Sequence[Problem]) -> str:
@@ -38,6 +52,9 @@ def _summarize(problems: Sequence[Problem]) -> str:
     groups = _leading_groups([*_groups(problems)])
     text = _describe_lookup_name(groups) or _describe_groups(groups)
     covered = {problem.ref for group in groups for problem in group}
+    if _is_store_down(problems):
+        # This built-in service only lists the servers.
+        covered.add(Ref(Subject.SERVICE, SERVER_SERVICE))
     others = [
         problem
         for problem in problems

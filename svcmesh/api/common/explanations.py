@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.denials import PermissiveAuthorizer
-from svcmesh.acl.resolver import AclUnavailableError, UnknownTokenError
+from svcmesh.acl.resolver import UNKNOWN, AclUnavailableError, UnknownTokenError
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.queries.prepared import resolve_query_token
@@ -53,6 +53,14 @@ def uses_consul_catalog(call: Call) -> bool:
     """Return True if DNS answers from Consul's catalog, as it does in coexistence mode."""
     upstream = call.components.upstream
     return upstream is not None and upstream.is_authoritative
+
+
+def has_discovery(call: Call) -> bool:
+    """Return True if DNS answers from this agent's catalog, and that catalog is complete."""
+    readiness, resolver = call.components.readiness, call.components.acl_resolver
+    if resolver is not None and resolver.dns.authorizer in (None, UNKNOWN.authorizer):
+        return False
+    return readiness.is_ready and readiness.doubt is None and not uses_consul_catalog(call)
 
 
 def _dns_authorizer(call: Call) -> Authorizer | None:

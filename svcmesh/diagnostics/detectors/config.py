@@ -23,7 +23,8 @@ def config_problems(facts: ConfigFacts, name: str) -> Iterator[Problem]:
     if facts.error:
         yield agent.warning(
             f"its configuration is invalid, reload failed: {' '.join(facts.error.split())}",
-            "The agent keeps its previous configuration, but would fail to restart.",
+            "The agent keeps its previous configuration, but may fail to restart. "
+            "Correct the error, and run `svcmesh reload`.",
             since_utc=facts.rejected_utc,
         )
     if facts.needs_restart:

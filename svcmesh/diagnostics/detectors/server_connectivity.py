@@ -51,22 +51,28 @@ _ADVICE: Final = {
 }
 _IMPACT: Final = (
     "Until then it cannot use the KV store or locks, or verify ACL tokens that are new to it. It "
-    "still publishes its services, and allows or denies calls by the intentions that it last "
-    "received."
+    "still publishes its services to the agents that it reaches, and allows or denies calls by "
+    "the intentions that it last received."
 )
 _IMPACT_BEFORE_CUTOVER: Final = "It will need the servers after the store cutover from Consul."
 
 
 def contact_problems(
-    cut_off: Mapping[str, str], result_filter: ResultFilter, *, is_store_authoritative: bool = True
+    cut_off: Mapping[str, str],
+    result_filter: ResultFilter,
+    *,
+    is_store_authoritative: bool = True,
+    is_alone: bool = False,
 ) -> Iterator[Problem]:
     """Yield one problem per distinct reason in `cut_off`, which maps node names to reason codes.
 
-    `is_store_authoritative` is False while Consul's servers still hold the KV store.
+    `is_store_authoritative` is False while Consul's servers still hold the KV store. `is_alone`
+    says that this agent reaches no other agent, which already explains a closed or silent RPC port.
     """
     by_reason: dict[str, list[str]] = {}
     for name, reason in cut_off.items():
-        by_reason.setdefault(reason, []).append(name)
+        if not (is_alone and reason in (CLOSED, SILENT)):
+            by_reason.setdefault(reason, []).append(name)
     for reason, names in by_reason.items():
         is_one = len(names) == 1
         detail = _REASON_TEXT.get(reason, "its TLS settings do not match the servers'")

@@ -1,6 +1,7 @@
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.detectors.server_connectivity import contact_problems
+from svcmesh.store.server_connectivity import CLOSED, SILENT
 
 ALL = ResultFilter(EVERYTHING)
 
@@ -33,3 +34,9 @@ def test_agents_with_same_reason_are_one_problem_with_readable_names() -> None:
 def test_unknown_reason_code_is_still_reported() -> None:
     (problem,) = contact_problems({"batch": "moon-phase"}, ALL)
     assert problem.text.startswith("is cut off from the servers: ")
+
+
+def test_agent_that_is_alone_reports_only_what_its_isolation_does_not_explain() -> None:
+    cut_off = {"n1": SILENT, "n2": CLOSED, "n3": "own-expired"}
+    problems = contact_problems(cut_off, ResultFilter(EVERYTHING), is_alone=True)
+    assert [problem.name for problem in problems] == ["n3"]
