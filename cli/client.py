@@ -27,6 +27,7 @@ from svcmesh.net.http_response import InvalidResponseError
 
 from .errors import ApiError, CommandError, NoAgentError, NoResponseError
 from .flags import HTTP_OPTIONS, NO_PARTITIONS, Flag, FlagGroup
+from .host_advice import how_to_send_token
 from .hosts import is_loopback
 from .http_connection import CHUNK_BYTES, Connection, Response
 from .output import echo
@@ -76,9 +77,9 @@ class ForbiddenError(HttpStatusError):
 class NoTokenError(ForbiddenError):
     """The agent responded with 403 to a request without a token."""
 
-    advice = (
-        "No ACL token was sent. Set CONSUL_HTTP_TOKEN_FILE or CONSUL_HTTP_TOKEN, or pass -token."
-    )
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self.advice = f"No ACL token was sent. {how_to_send_token()}"
 
 
 class UnsupportedError(HttpStatusError):

@@ -1,7 +1,8 @@
 """Exceptions raised by CLI commands."""
 
-import sys
 from collections.abc import Iterable
+
+from .host_advice import how_to_start_agent
 
 
 class CommandError(Exception):
@@ -33,11 +34,15 @@ class NoAgentError(ApiError):
     def __init__(self, text: str, address: str, *, is_local: bool) -> None:
         """`is_local` says that `address` is a loopback address or a Unix socket."""
         super().__init__(text)
-        service = ", or see `systemctl status svcmesh`" if sys.platform == "linux" else ""
-        if is_local:
+        if address.endswith((":80", ":443")):
+            self.advice = (
+                f"No agent is listening at {address}. If -http-addr or CONSUL_HTTP_ADDR has no "
+                "port, add it.\nAn agent's default HTTP port is 8500."
+            )
+        elif is_local:
             self.advice = (
                 f"No agent is listening at {address}. Is the agent running?\n"
-                f"Start it with `svcmesh agent -dev`{service}.\n"
+                f"{how_to_start_agent()}\n"
                 "To use an agent at another address, pass -http-addr or set CONSUL_HTTP_ADDR."
             )
         else:

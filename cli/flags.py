@@ -271,6 +271,8 @@ class GoCommand(click.Command):
     def _suggestion(self, name: str) -> str:
         if name == "json" and "format" in self._flags_by_name:
             return ". Did you mean -format=json?"
+        if name == "name" and "id" in self._flags_by_name:
+            return ". Did you mean -id?"
         return did_you_mean(name, self._flags_by_name, dash="-")
 
     def _canonical(self, ctx: click.Context, words: Iterable[str]) -> list[str]:

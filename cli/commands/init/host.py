@@ -23,6 +23,7 @@ from svcmesh.lib.files import CREDENTIAL_FILE, read_limited, read_stream
 
 from ...bundle.ownership import User, open_trusted
 from ...errors import CommandError
+from ...host_advice import MANAGEMENT_TOKEN_FILE
 from .progress import NotYetError, keep_trying
 
 AGENT_USER: Final = "svcmesh"
@@ -77,7 +78,7 @@ class Host:
         self.settings_file = config_dir / "svcmesh.hcl"
         self.ca_file = config_dir / "tls/ca.pem"
         self.ca_key_file = config_dir / "tls/ca-key.pem"
-        self.management_file = config_dir / "private/management.token"
+        self.management_file = config_dir / MANAGEMENT_TOKEN_FILE
         self.state_file = config_dir / "private/init.state"
 
     @property
