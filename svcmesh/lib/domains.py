@@ -1,9 +1,11 @@
-"""Chooses the DNS domain in which the web UI and the command line show names."""
+"""Rules for DNS names that the agent and the command line share."""
 
+import re
 from typing import Final
 
 DEFAULT_DOMAIN: Final = "svcmesh."
 CONSUL_DOMAIN: Final = "consul."
+_HOST_NAME: Final = re.compile(r"(?:[\w-]+\.)*[\d-]*[^\W\d][\w-]*\.?")
 
 
 def display_domain(domain: str, alt_domain: str) -> str:
@@ -13,3 +15,8 @@ def display_domain(domain: str, alt_domain: str) -> str:
     """
     served = [f"{name.lower().rstrip('.')}." for name in (domain, alt_domain)]
     return (CONSUL_DOMAIN if served == [DEFAULT_DOMAIN, CONSUL_DOMAIN] else domain).rstrip(".")
+
+
+def is_host_name(text: str) -> bool:
+    """Return whether `text` has the form of a name that a DNS server could resolve."""
+    return _HOST_NAME.fullmatch(text) is not None

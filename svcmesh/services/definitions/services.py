@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from dnsserver.addresses import normalize_address
 from svcmesh.catalog.records import Locality, MeshServiceRecord, ServiceRecord, TaggedAddress
 from svcmesh.errors import limit_exceeded
+from svcmesh.lib.domains import is_host_name
 from svcmesh.lib.golang.json_fields import DecodeOptions, FieldError, JsonFields, is_empty
 from svcmesh.services.definitions.check_parsing import (
     CHECKS_MAX,
@@ -45,7 +46,6 @@ DNS_LABEL_BYTES_MAX: Final = 63
 
 _META_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
 _DNS_LABEL: Final = re.compile(r"[A-Za-z0-9-][A-Za-z0-9_-]*")
-_HOST_NAME: Final = re.compile(r"(?:[\w-]+\.)*[\d-]*[^\W\d][\w-]*\.?")
 _ANY_ADDRESSES: Final = frozenset({"0.0.0.0", "::"})  # noqa: S104 -- rejected, not bound
 
 UNSUPPORTED: Final = {
@@ -324,7 +324,7 @@ def definition_warnings(definition: ServiceDefinition) -> tuple[str, ...]:
 def address_warnings(record: ServiceRecord) -> list[str]:
     """Return a warning if no client can connect to the service's address."""
     address = record.address
-    if not address or normalize_address(address) or _HOST_NAME.fullmatch(address):
+    if not address or normalize_address(address) or is_host_name(address):
         return []
     return [
         f'Service "{record.id}" cannot be reached: its address "{address}" is neither an '
