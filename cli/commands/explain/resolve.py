@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from dnsserver.labels import encode_name, split_labels
 from dnsserver.names import CONNECT, Name, NodeName, QueryName, ServiceName, as_service
 from dnsserver.records import AAAA, CNAME, NOERROR, NXDOMAIN, RCODE_NAMES, SERVFAIL, A
-from svcmesh.lib.domains import display_domain
+from svcmesh.lib.domains import display_domain, is_host_name
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.routing.reasons import DNS_CREDENTIAL
@@ -272,16 +272,23 @@ def _query_dns(host: str, port: int, name: str, type_: str) -> "DNSRecord":
     # Pass raw labels, because dnslib would encode non-ASCII names differently.
     question = DNSQuestion(DNSLabel(split_labels(wire_name)), getattr(QTYPE, type_))
     packet = DNSRecord(q=question).pack()
+    failure = f"Error querying {join_host_port(host, port)} over DNS"
     try:
         with (
             socket.create_connection((host, port), TIMEOUT_S) as connection,
             connection.makefile("rb") as stream,
         ):
             connection.sendall(len(packet).to_bytes(2, "big") + packet)
-            return DNSRecord.parse(stream.read(int.from_bytes(stream.read(2), "big")))
-    except (OSError, DNSError) as error:
-        where = join_host_port(host, port)
-        raise CommandError(f"Error querying {where} over DNS: {error}") from None
+            response = stream.read(int.from_bytes(stream.read(2), "big"))
+    except OSError as error:
+        raise CommandError(f"{failure}: {error}") from None
+    try:
+        reply = DNSRecord.parse(response)
+        # dnslib decodes some fields only when it formats them.
+        str(reply)
+    except (DNSError, ValueError, RecursionError) as error:
+        raise CommandError(f"{failure}: the response is malformed: {error}") from None
+    return reply
 
 
 def _type_name(number: int) -> str:
@@ -390,7 +397,11 @@ def _cname_notes(reply: "DNSRecord", settings: Json) -> Iterator[str]:
     if reply.q.qtype not in (A, AAAA) or not reply.rr or settings["DNSRecursors"]:
         return
     last = reply.rr[-1]
-    if last.rtype == CNAME and reply.header.rcode == NOERROR and not reply.auth:
+    if last.rtype != CNAME or reply.header.rcode != NOERROR or reply.auth:
+        return
+    if not is_host_name(str(last.rdata)):
+        yield "The registered address is neither an IP address nor a host name. Correct it."
+    else:
         yield (
             f"No recursors are configured, so the agent does not resolve {last.rdata} "
             "Set `recursors` if clients query the agent directly or through dnsmasq."

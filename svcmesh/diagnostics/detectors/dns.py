@@ -6,6 +6,7 @@ from dnsserver.recursion import Failure
 from gossip.types import Address
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Severity, Subject
 from svcmesh.dns.server import DnsFacts
+from svcmesh.lib.domains import is_host_name
 
 
 def _causes(failures: Sequence[Failure]) -> list[Cause]:
@@ -18,7 +19,7 @@ def dns_problems(facts: DnsFacts, name: str) -> Iterator[Problem]:
     """Yield the DNS recursor problems of the agent on node `name`."""
     dead, looping = _causes(facts.dead_recursors), _causes(facts.looping_recursors)
     all_failed = len(dead) + len(looping) >= facts.recursors
-    if facts.unresolved_host and not facts.recursors:
+    if is_host_name(facts.unresolved_host) and not facts.recursors:
         yield ProblemSource(Subject.DNS, name).problem(
             Severity.WARNING,
             f"no recursors are set, so DNS returns the host name {facts.unresolved_host} "

@@ -27,3 +27,7 @@ def test_unresolved_host_name_is_reported_until_recursors_are_set() -> None:
     (problem,) = dns_problems(DnsFacts(unresolved_host="db.example.com"), "n1")
     assert "db.example.com" in str(problem)
     assert list(dns_problems(DnsFacts(1, unresolved_host="db.example.com"), "n1")) == []
+
+
+def test_recursors_are_not_advised_for_an_address_that_is_no_host_name() -> None:
+    assert list(dns_problems(DnsFacts(unresolved_host="10.0.0.1 "), "n1")) == []
