@@ -22,7 +22,7 @@ LINK = re.compile(r"(?<=\]\()(?!https?:)[^)#\s]+")
 README = ROOT / "README.md"
 ASSETS = (ROOT / "svcmesh/ui/files/icon.svg", ROOT / "packaging/site/site.css")
 BUTTONS = """
-[Quickstart](docs/start/install.md#quickstart){ .md-button .md-button--primary }
+[Quickstart](docs/start/quickstart.md){ .md-button .md-button--primary }
 [Tutorial](docs/start/tutorial.md){ .md-button }
 [Migrate from Consul](docs/consul/migration.md){ .md-button }
 """

@@ -43,7 +43,7 @@ def test_quickstart_commands_print_the_documented_output() -> None:
     with closing(Terminal(FOLDER)) as terminal:
         terminal.run("svcmesh agent -dev -node=n1 &> n1.log &")
         terminal.follow(Step("svcmesh members", "..."))
-        for step in steps(ROOT / "docs/start/install.md", "Quickstart"):
+        for step in steps(ROOT / "docs/start/quickstart.md"):
             terminal.follow(step)
 
 
@@ -74,6 +74,7 @@ def test_broken_service_of_the_local_cluster_leaves_dns_until_it_is_repaired() -
         wait_until(lambda: "Ctrl-C" in (FOLDER / "start.log").read_text(), what="the cluster is up")
         (FOLDER / ".venv").symlink_to(sys.prefix)
         for step in (
+            *steps(ROOT / "README.md", "svcmesh"),
             *steps(ROOT / "README.md", "Try it"),
             Step("curl -s -X POST 127.0.0.3:18080/repair", "web-2 is healthy"),
             Step(dig, "127.0.0.2\n127.0.0.3"),

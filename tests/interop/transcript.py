@@ -28,10 +28,13 @@ class Step:
 
 
 def steps(page: Path, heading: str = "") -> list[Step]:
-    """Return the commands of `page`, or only those of its section `heading`."""
+    """Return the commands of `page`, or only those of its section `heading`.
+
+    The section with the page's title is the text before the first subheading.
+    """
     text = page.read_text()
     if heading:
-        text = text.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+        text = re.split(rf"(?m)^##? {re.escape(heading)}\n", text)[1].partition("\n## ")[0]
     blocks = re.findall(r"```console\n(.*?)^ *```", text, re.DOTALL | re.MULTILINE)
     assert blocks, f"{page.name} has no commands under {heading!r}"
     return [Step(*found) for block in blocks for found in _STEP.findall(dedent(block))]
