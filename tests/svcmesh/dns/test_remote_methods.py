@@ -25,7 +25,7 @@ from svcmesh.dns.remote_codec import (
     unpack_instance,
 )
 from svcmesh.net.rpc import RpcError
-from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from svcmesh.net.rpc.token_context import ANONYMOUS, CALLER, TOKEN
 from svcmesh.routing.remote import RemoteTargets
 from tests import virtual
 from tests.builders import new_change_log, new_remote_dns_endpoint
@@ -191,7 +191,10 @@ async def test_result_is_bounded_and_always_has_the_callers_own_instance(monkeyp
     set_policy(server.view, "api", "db=1")
     own = pack_rows([*starting.view.service_rows("db")])
     for lookup in (service("db"), route("api"), route("api", own=own)):
-        samples = [nodes_of(await server.ask(lookup)) for _ in range(5)]
+        samples = []
+        for number in range(10):
+            CALLER.set(f"10.0.1.{number}")
+            samples.append(nodes_of(await server.ask(lookup)))
         assert {len(sample) for sample in samples} == {2}
         assert len({*map(tuple, samples)}) > 1
     assert all("starting" in sample for sample in samples)

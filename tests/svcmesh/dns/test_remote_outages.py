@@ -16,6 +16,7 @@ from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.dns import remote, remote_cache
 from svcmesh.dns.server import DnsRuntime
+from svcmesh.net.rpc.token_context import CALLER
 from tests import virtual
 from tests.builders import new_remote_dns_endpoint, new_remote_names
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
@@ -267,14 +268,15 @@ def test_least_recently_queried_name_is_evicted(monkeypatch: pytest.MonkeyPatch)
     virtual.run(scenario())
 
 
-async def test_subset_of_a_large_service_is_random(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_subset_of_a_large_service_differs_by_caller(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("svcmesh.dns.remote_methods.INSTANCES_MAX", 1)
     there = RemoteDatacenter()
     there.service("web-2", tags=("other",))
     body = ["web", None, "", 0.0]
-    responses = [
-        await there.call("dc2", raw("names.service", body), timeout_s=1.0) for _ in range(20)
-    ]
+    responses = []
+    for number in range(40):
+        CALLER.set(f"10.0.1.{number}")
+        responses.append(await there.call("dc2", raw("names.service", body), timeout_s=1.0))
     assert len({*map(repr, responses)}) == 2
 
 
