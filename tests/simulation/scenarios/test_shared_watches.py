@@ -14,7 +14,7 @@ def add_instance(server, port):
     server.put("catalog/register", {"Node": f"n{port}", "Address": "10.9.0.1", "Service": service})
 
 
-def test_wan_traffic_of_a_change_does_not_grow_with_the_agents(cluster):
+def test_wan_traffic_of_a_change_grows_with_neither_the_agents_nor_the_service(cluster):
     cluster.start("s1 s2 s3 t1 t2 t3", secure=True)
     agents = cluster.start(" ".join(f"c{number}" for number in range(1, 13)))
     for port in range(1, 21):
@@ -31,7 +31,8 @@ def test_wan_traffic_of_a_change_does_not_grow_with_the_agents(cluster):
 
     with_one = bytes_of_a_change(21, agents[:1])
     with_all = bytes_of_a_change(22, cluster.agents())
-    assert 20_000 < with_all <= 3.5 * with_one
+    assert 1000 < with_one < 2000  # The instance has a tag of 1,000 bytes.
+    assert with_one < with_all <= 3.5 * with_one
 
 
 def test_name_that_another_agent_uses_resolves_at_once_and_in_an_outage(cluster):
@@ -70,3 +71,28 @@ def test_tokens_share_nothing_and_a_permission_in_the_other_datacenter_applies(c
     s1.delete(f"acl/policy/{policy['ID']}")
     cluster.advance(2)
     assert [one.dns(WEB)[1] for one in (s1, c1, c2)] == [[80], [], []]
+
+
+def test_each_token_follows_only_the_instances_that_it_may_read(cluster):
+    s1, c1, c2, t1 = cluster.start("s1 c1 c2 t1", secure=True)
+
+    def policy(agent, prefix):
+        rules = f'service "web" {{ policy = "read" }} node_prefix "{prefix}" {{ policy = "read" }}'
+        return {"Name": agent.name, "Rules": rules}
+
+    def ports_after_adding(*ports):
+        for port in ports:
+            add_instance(t1, port)
+        cluster.advance(2)
+        return [one.dns(WEB)[1] for one in (c1, c2)]
+
+    policy_ids = {}
+    for agent in c1, c2:
+        policy_ids[agent] = s1.put("acl/policy", policy(agent, "n"))["ID"]
+        secret = s1.put("acl/token", {"Policies": [{"Name": agent.name}]})["SecretID"]
+        agent.put("agent/token/default", {"Token": secret})
+    assert ports_after_adding(10, 20) == [[10, 20], [10, 20]]
+    assert ports_after_adding(21) == [[10, 20, 21], [10, 20, 21]]
+    s1.put(f"acl/policy/{policy_ids[c2]}", policy(c2, "n1"))
+    assert ports_after_adding() == [[10, 20, 21], [10]]
+    assert ports_after_adding(11, 22) == [[10, 11, 20, 21, 22], [10, 11]]
