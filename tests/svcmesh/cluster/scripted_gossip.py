@@ -109,7 +109,7 @@ class ScriptedGossip:
         present = {one.name for one in self.members() if one.status is not FAILED}
         return [peer for peer in self.peers() if peer.name not in present]
 
-    def add_known_peers(self, peers):
+    def add_known_peers(self, peers, identities=None):
         self.dialed.update(peers)
 
     def forget_peers(self, names):
