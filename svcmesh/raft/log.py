@@ -5,6 +5,7 @@ from typing import Generic, TypeVar
 
 from svcmesh.raft.cluster_meta import ClusterMeta
 from svcmesh.raft.types import (
+    CommitHint,
     EntryKind,
     LogEntry,
     LogIndex,
@@ -140,6 +141,20 @@ class RaftLog:
             self._entries
             and self._entries[0].index == 1
             and self._entries[0].kind == EntryKind.CLUSTER_META
+        )
+
+    @property
+    def commit_hint(self) -> CommitHint:
+        """Identifies the last committed entry."""
+        meta = self.meta_at(self.commit)
+        return CommitHint(meta.index, meta.term, meta.cluster_meta.cluster_id)
+
+    def confirms(self, hint: CommitHint) -> bool:
+        """Return True if the entry that `hint` identifies is in the log, after the snapshot."""
+        return (
+            hint.index > self.snapshot.index
+            and self.term(hint.index) == hint.term
+            and self._cluster_metas.at(hint.index).cluster_id == hint.cluster_id
         )
 
     def may_stand(self, server: ServerId) -> bool:

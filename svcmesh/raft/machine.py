@@ -56,6 +56,7 @@ from svcmesh.raft.messages import (
     VoteRequest,
 )
 from svcmesh.raft.types import (
+    CommitHint,
     EntryKind,
     HardState,
     LogEntry,
@@ -249,6 +250,17 @@ class Raft:
         """Record that all saves up to `token` are on disk, and release dependent effects."""
         self._durability.complete(token, now=now)
         self._commit_as_leader(now=now)
+        return self._drain_effects()
+
+    def handle_commit_hint(self, hint: CommitHint) -> list[Effect]:
+        """Commit the log up to an entry that an earlier run of this server knew to be committed.
+
+        The hint is ignored unless the log has that entry. Within one cluster, an index and a term
+        also determine all earlier entries (thesis, 3.5). The hint may therefore be saved before or
+        after the entries, or be left over from a different log.
+        """
+        if self.log.confirms(hint):
+            self._commit(hint.index)
         return self._drain_effects()
 
     def propose(

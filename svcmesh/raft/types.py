@@ -8,7 +8,7 @@ from msgspec import Meta, Struct
 from msgspec.msgpack import Decoder
 
 from svcmesh.errors import DecodeError
-from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterMeta
+from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterId, ClusterMeta
 
 Number = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
@@ -111,3 +111,12 @@ class SnapshotMeta(Struct, frozen=True):
     term: Term
     members: Membership
     cluster_meta: ClusterMeta = NO_CLUSTER_META
+
+
+class CommitHint(Struct, frozen=True):
+    """Identifies a committed log entry, so that a server can remember it across a restart."""
+
+    index: LogIndex
+    term: Term
+    cluster_id: ClusterId
+    """The cluster ID that was in effect at `index`."""
