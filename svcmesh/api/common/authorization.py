@@ -185,6 +185,8 @@ class RequestAuth:
 def _is_diagnostic_or_recovery(call: Call) -> bool:
     """Return True for requests needed in an outage: agent and operator reads, Raft recovery."""
     path = call.route.path
+    if path == "/v1/operator/keyring":
+        return False  # The gossip keys are secrets, which need a committed token.
     is_read = call.request.method == "GET" and path.startswith(DIAGNOSTIC_PATHS)
     return is_read or path == "/v1/operator/raft/recover"
 
