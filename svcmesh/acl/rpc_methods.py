@@ -69,7 +69,11 @@ class Caller(Protocol):
         """
 
     def record_denial(self, need: RequiredAccess) -> str:
-        """Record that the caller was denied `need`, and return the error message."""
+        """Record that the caller was denied `need`, and return the error message.
+
+        Raises:
+            RpcError: This server has restarted without a leader, so another one must decide.
+        """
 
 
 class SelfAuthorizingRpc(Rpc[Result], frozen=True):

@@ -89,6 +89,9 @@ class _Caller:
 
     def record_denial(self, need: RequiredAccess) -> str:
         assert self._resolved is not None
+        if self._resolver.is_provisional():
+            # The token may have gained the permission. Let the caller try another server.
+            raise RpcError(ErrorCode.NO_LEADER, str(AclUnavailableError()))
         return self._resolver.deny(self._resolved, need, f"an RPC from the agent at {CALLER.get()}")
 
 
@@ -151,7 +154,7 @@ def _handle_directly_untrusted(
     token = _token_to_check(request)
     if resolver is None or token is None:
         return method.direct(request, reply)
-    if resolver.asks_others or not isinstance(request, AuthorizedRpc):
+    if resolver.asks_others or resolver.is_provisional() or not isinstance(request, AuthorizedRpc):
         return False
     denial = partial(_denial, resolver, token, request)
     if denial() is not None:

@@ -1,4 +1,9 @@
-"""Resolves ACL tokens from a server's state, and serves token lookups to other agents."""
+"""Resolves ACL tokens from a server's state, and serves token lookups to other agents.
+
+A restarted server has only its Raft snapshot until a leader confirms its log. If it finds no
+leader, it applies the entries that it knew to be committed (`server/commit_hint.py`). Later entries
+can then only take access away, so that the restart gives no token more than it had on this server.
+"""
 
 import asyncio
 import time
@@ -92,15 +97,22 @@ class StoredTokens:
 
     def known(self, secret: str) -> ResolvedToken | None:
         """Resolve a token from the local state. Return None if the leader must be asked."""
+        consensus = self._server.consensus
+        if not consensus.has_caught_up and consensus.leader is not None:
+            return None
+        return self._committed(secret)
+
+    def _committed(self, secret: str) -> ResolvedToken | None:
+        """Resolve a token from the applied state. Return None if its rules there are in doubt."""
         token = self._applied(secret)
         consensus = self._server.consensus
         if token is None or self._replication_error(token):
             return None
         if consensus.has_caught_up:
             return token
-        # The state is that of the last snapshot, or empty. Outdated rules would hide data or admit
-        # a deleted token, so use them only without a leader, and if the log on disk confirms them.
-        if consensus.leader is not None or not consensus.has_state:
+        # The rest of the log may be committed too. Outdated rules would hide data or admit a
+        # deleted token, so use them only if those entries leave them unchanged.
+        if consensus.is_replaying or not consensus.has_state:
             return None
         logged = self._logged(secret)
         is_current = logged is not None and [*logged.authorizer.rules()] == [
@@ -216,7 +228,30 @@ class StoredTokens:
             if token.id != ANONYMOUS and not is_random(token.secret)
         ]
 
-    async def find(self, secret: str, *, waits_for_leader: bool = True) -> ResolvedToken | None:
+    async def find(self, secret: str) -> ResolvedToken | None:
+        """Resolve a secret ID. Return None if the leader confirms that it is unknown.
+
+        A restarted server that has waited in vain for the leader uses its committed log.
+
+        Raises:
+            AclUnavailableError: Neither the leader nor the committed log resolves the token.
+        """
+        consensus = self._server.consensus
+        if consensus.is_replaying and (token := await self._after_replay(secret)):
+            return token
+        try:
+            return await self._find_current(secret, waits_for_leader=True)
+        except AclUnavailableError:
+            self._server.commit_hint.apply()
+            if consensus.relies_on_hint and (token := await self._after_replay(secret)):
+                return token
+            raise
+
+    async def _after_replay(self, secret: str) -> ResolvedToken | None:
+        await self._server.consensus.wait_for_replay()
+        return self._committed(secret)
+
+    async def _find_current(self, secret: str, *, waits_for_leader: bool) -> ResolvedToken | None:
         """Resolve a secret ID after catching up with the leader. Return None if it is unknown.
 
         A server that has just restarted first waits briefly to hear from the leader, unless
@@ -260,6 +295,7 @@ class StoredTokens:
         Raises:
             AclUnavailableError: There is no leader, or the token may not have been replicated yet.
         """
+        await self._server.consensus.wait_for_replay()
         if (resolved := self.known_accessor(accessor)) is not None:
             return resolved
         await self._wait_until_current(ConsistencyMode.DEFAULT)
@@ -280,11 +316,16 @@ class StoredTokens:
             raise RpcError(ErrorCode.NOT_KNOWN_NOW, "no prepared query names this token")
         resources = CATALOG_RESOURCES if kind == ACCESSOR else frozenset(Resource)
         try:
+            if self._server.consensus.relies_on_hint:
+                # The caller may know of a revocation that this server has missed.
+                await self._wait_until_current(ConsistencyMode.DEFAULT)
             if kind == ACCESSOR:
                 resolved = await self.find_accessor(token_id)
             else:
                 # Fail fast, so that the calling agent tries the next server.
-                resolved = self.known(token_id) or await self.find(token_id, waits_for_leader=False)
+                resolved = self.known(token_id) or await self._find_current(
+                    token_id, waits_for_leader=False
+                )
         except AclUnavailableError as error:
             raise RpcError(ErrorCode.NOT_KNOWN_NOW, str(error)) from error
         token = None if resolved is None else self._part.get(Token, resolved.accessor)

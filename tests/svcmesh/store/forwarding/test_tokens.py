@@ -50,6 +50,9 @@ class Restarted:
             applied=1,
             has_caught_up=False,
             has_state=True,
+            relies_on_hint=False,
+            is_replaying=False,
+            wait_for_replay=lambda: asyncio.sleep(0),
             leader=None,
             raft=SimpleNamespace(log=log_of_it),
         )
@@ -111,6 +114,7 @@ def test_lookup_of_the_configured_token_waits_until_a_new_cluster_creates_it() -
             has_lease=True,
             is_established_leader=True,
             has_caught_up=True,
+            is_replaying=False,
             raft=raft,
         )
         keeper = TokenManager(cast("Consensus", leader), state, propose, management_secret="root")

@@ -1,0 +1,184 @@
+"""A server with ACLs that restarts without a leader authorizes from its committed log."""
+
+import asyncio
+import errno
+from uuid import uuid4
+
+import pytest
+
+from svcmesh.store.server.applying import Applier
+from tests.simulation.clients import SERVFAIL
+
+pytestmark = pytest.mark.slow
+
+APP = {"ServiceIdentities": [{"ServiceName": "app"}]}
+MANAGEMENT = {"Policies": [{"Name": "global-management"}]}
+WEB = ("NOERROR", [80])
+
+
+def start(cluster, names="s1 s2 s3"):
+    nodes = cluster.start(names, secure=True)
+    assert cluster.leader() is nodes[0]
+    nodes[0].put("agent/service/register", {"Name": "web", "Port": 80})
+    return nodes
+
+
+def register(node, token, name="app"):
+    body = {"Name": name}
+    return node.http("PUT", "agent/service/register", body, token=token["SecretID"]).status
+
+
+def restart_alone(cluster, server):
+    for one in cluster.servers():
+        one.kill()
+    server.start()
+    cluster.advance(12)  # Without any peer, DNS first waits ten seconds for a catalog sync.
+
+
+def test_only_committed_tokens_authorize_discovery(cluster):
+    s1, s2, s3, _ = start(cluster, "s1 s2 s3 c1")
+    kept, widened, deleted, deleting = (s1.put("acl/token", APP) for _ in range(4))
+    created = {"SecretID": str(uuid4())}
+    s1.delete(f"acl/token/{deleted['AccessorID']}")
+    s1.post("query", {"Name": "web", "Token": kept["SecretID"], "Service": {"Service": "web"}})
+    cluster.advance(1)
+    s2.power_off()
+    s3.power_off()
+    s1.begin("PUT", "acl/token", MANAGEMENT | created)
+    s1.begin("PUT", f"acl/token/{widened['AccessorID']}", MANAGEMENT)
+    s1.http("DELETE", f"acl/token/{deleting['AccessorID']}")
+
+    for _ in range(2):
+        s1.kill()
+        s1.start()
+        assert register(s1, kept) == 200  # The first request waits instead of failing.
+        assert register(s1, kept, "other") == 403
+        assert {register(s1, one) for one in (created, widened, deleted, deleting)} == {500}
+        cluster.advance(1)
+        assert s1.dns("web.service") == s1.dns("web.query") == WEB
+    for path in ("kv/a?stale", "snapshot?stale", "acl/tokens?stale"):
+        assert s1.http("GET", path).status == 500
+
+    s2.boot()
+    s3.boot()
+    keys, secret = "operator/keyring?local-only=true", created["SecretID"]
+    cluster.wait_until(lambda: s1.http("GET", keys).status == 200)
+    assert s1.http("GET", keys, token=secret).status == 500
+    assert s1.http("GET", "agent/self", token=secret).status == 200
+    cluster.wait_until(lambda: s1.http("PUT", "operator/raft/recover", token=secret).status == 200)
+    cluster.wait_until(lambda: register(s1, created) == 200)
+
+
+def test_tokens_of_a_restored_snapshot_replace_the_earlier_ones(cluster):
+    s1, _, _ = start(cluster)
+    snapshot = s1.http("GET", "snapshot").body
+    removed = s1.put("acl/token", APP)
+    s1.put("snapshot", snapshot)
+    cluster.advance(1)
+
+    restart_alone(cluster, s1)
+
+    assert s1.dns("web.service") == WEB
+    assert register(s1, removed) == 500
+    cluster.wait_until(lambda: s1.http("PUT", "operator/raft/recover").status == 200)
+
+
+def test_restart_with_a_quorum_never_accepts_a_token_that_was_revoked_meanwhile(cluster):
+    s1, _, s3 = start(cluster)
+    for outage_s in (0, 4, 9, 17, 40):
+        token = s1.put("acl/token", APP)
+        cluster.advance(1)
+        s3.power_off()
+        s1.delete(f"acl/token/{token['AccessorID']}")
+        cluster.advance(outage_s)
+        s3.start()
+        assert 200 not in {register(s3, token) for _ in cluster.during(6, every_s=0.5)}, outage_s
+
+
+def test_server_that_missed_acl_changes_gives_clients_no_verdict(cluster):
+    s1, s2, s3, c1 = start(cluster, "s1 s2 s3 c1")
+    revoked, widened = s1.put("acl/token", APP), s1.put("acl/token", APP)
+    cluster.advance(1)
+    s3.kill()
+    s1.delete(f"acl/token/{revoked['AccessorID']}")
+    s1.put(f"acl/token/{widened['AccessorID']}", MANAGEMENT)
+    s1.put("connect/intentions/exact?source=web&destination=app", {"Action": "allow"})
+    uri = c1.get("agent/connect/ca/leaf/web")["ServiceURI"]
+    connection = {"Target": "app", "ClientCertURI": uri}
+    cluster.advance(3)
+    assert c1.post("agent/connect/authorize", connection)["Authorized"]
+
+    restart_alone(cluster, s3)
+    cluster.advance(15)
+
+    assert (register(s3, revoked), register(c1, revoked)) == (200, 500)
+    for method, path in (("PUT", "kv/a"), ("GET", "kv/a?stale")):
+        assert c1.http(method, path, token=widened["SecretID"]).status == 500
+    assert c1.post("agent/connect/authorize", connection)["Authorized"]
+    s2.start()
+    cluster.wait_until(lambda: register(s3, revoked) == register(c1, revoked) == 403)
+
+
+def test_clean_stop_saves_the_last_change_and_a_full_disk_does_not_prevent_its_use(
+    cluster, monkeypatch
+):
+    s1, _, _ = start(cluster)
+    monkeypatch.setattr("svcmesh.store.server.commit_hint.SAVE_PAUSE_S", 60)
+    tokens = [s1.put("acl/token", APP) for _ in cluster.during(3)]
+    s1.stop()
+    s1.disk_error = errno.ENOSPC
+
+    restart_alone(cluster, s1)
+
+    assert s1.http("GET", "catalog/service/web", token=tokens[-1]["SecretID"]).status == 200
+
+
+def test_unusable_hint_fails_no_write_and_is_replaced(cluster):
+    s1, s2, _ = start(cluster)
+    s1.kill()
+    hint = s1.data_dir / "raft/commit-hint"
+    hint.write_bytes(hint.read_bytes()[:-1])
+    restart_alone(cluster, s1)
+    assert s1.dns("web.service") == SERVFAIL
+    assert s1.members() == ["s1"]
+
+    hint.unlink()
+    hint.mkdir()
+    s2.start()
+    cluster.wait_until(s1.voters)
+    token = s1.put("acl/token", APP)
+    assert register(s1, token) == 200
+    cluster.advance(6)
+    hint.rmdir()
+    cluster.advance(6)
+
+    restart_alone(cluster, s1)
+    assert register(s1, token) == 200
+
+
+def test_partly_applied_log_does_not_revive_former_permissions(cluster, monkeypatch):
+    s1, s2, s3 = start(cluster)
+    token = s1.put("acl/token", MANAGEMENT)
+    path = f"acl/token/{token['AccessorID']}"
+    s1.put(path, APP)
+    cluster.advance(1)
+    s2.power_off()
+    s3.power_off()
+    s1.http("PUT", path, MANAGEMENT)
+    # Applying takes no simulated time, so imitate a long log.
+    apply_slice = Applier._apply_slice
+    monkeypatch.setattr("svcmesh.store.server.applying.APPLY_ENTRIES", 1)
+    monkeypatch.setattr(
+        Applier,
+        "_apply_slice",
+        lambda self: asyncio.get_running_loop().call_later(0.2, apply_slice, self),
+    )
+
+    s1.kill()
+    s1.start()
+    requests = {s1.token: [], token["SecretID"]: []}
+    for _ in cluster.during(12, every_s=0.15):
+        for secret, sent in requests.items():
+            sent.append(s1.begin("GET", "catalog/service/web", token=secret))
+
+    assert [{one.wait().status for one in sent} for sent in requests.values()] == [{200}, {500}]
