@@ -18,6 +18,7 @@ from svcmesh.mesh.leaf_certs import LeafCertManager
 from svcmesh.mesh.records import SETTINGS, Leaf
 from svcmesh.mesh.signing import OwnServers
 from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc.token_context import TOKEN
 from tests.builders import new_mesh_endpoint
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 
@@ -165,6 +166,23 @@ async def test_root_that_expired_while_the_cluster_was_off_is_replaced(host: Hos
     found = await host.leaves.find("web", "")
     assert found.leaf.root_id != first.leaf.root_id
     assert found.leaf.ends_s_utc > host.now
+
+
+async def test_ca_is_created_and_replaced_without_the_token_of_the_caller(host: Host) -> None:
+    class Store(FakeMeshStore):
+        async def change(self, *args: Any, **options: Any) -> bool:
+            tokens.append(TOKEN.get())
+            return await super().change(*args, **options)
+
+    tokens = []
+    endpoint = new_mesh_endpoint(
+        Store(FakeStoreParts()), datacenter="dc1", domains=[], is_enabled=True
+    )
+    TOKEN.set("narrow")
+    await endpoint.authority()
+    host.now += 11 * 365 * 24 * HOUR_S
+    await endpoint.authority()
+    assert (tokens, TOKEN.get()) == ([None, None], "narrow")
 
 
 async def test_saving_does_not_hide_a_cancellation(
