@@ -109,12 +109,10 @@ class ServerContext:
         self.abandoned_writes: set[asyncio.Task[None]] = set()
         """The writes that continue although their clients have disconnected."""
 
-    def add_abandoned_write(self, task: asyncio.Task[None], client: str) -> None:
-        """Count `task` as a connection of `client` until it ends, so that the limits apply."""
+    def add_abandoned_write(self, task: asyncio.Task[None]) -> None:
+        """Keep `task` until it ends, so that a stopping server can wait for it."""
         self.abandoned_writes.add(task)
-        self.limiter.acquire(client)
         task.add_done_callback(self.abandoned_writes.discard)
-        task.add_done_callback(lambda _: self.limiter.release(client))
 
 
 class Connection(asyncio.Protocol):
@@ -217,7 +215,7 @@ class Connection(asyncio.Protocol):
         if isinstance(self._task, DeferredResponse):
             self._task.cancel()
         elif self._task is not None and abandon(self._task):
-            self._shared.add_abandoned_write(self._task, self._client or "")
+            self._shared.add_abandoned_write(self._task)
         self._current = self._task = None
 
     def data_received(self, data: bytes) -> None:

@@ -79,7 +79,7 @@ class RpcServer:
         self._warnings = ThrottledLog(asyncio.get_running_loop().time)
         self._listener: socket.socket | None = None
         self._by_address: Counter[str] = Counter()
-        """Connection counts by address, including handshakes in progress and abandoned writes."""
+        """Connection counts by address, including handshakes in progress."""
         self._abandoned_writes: set[asyncio.Task[None]] = set()
         """The calls that continue although their connections have closed."""
         self.connections: set[Connection] = set()
@@ -232,7 +232,8 @@ class RpcServer:
             self.connections.discard(connection)
             self._plain.pop(connection, None)
             for write in connection.abandoned_writes:
-                self._add_abandoned_write(write, host)
+                self._abandoned_writes.add(write)
+                write.add_done_callback(self._abandoned_writes.discard)
             self._forget_address(host)
             if why := DROP_WARNINGS.get(reason := connection.drop_reason):
                 self._warnings.warn(host, reason, f"closed the connection from {host}: {why}")
@@ -271,13 +272,6 @@ class RpcServer:
         finally:
             if not is_made:
                 self._forget_address(host)
-
-    def _add_abandoned_write(self, task: asyncio.Task[None], host: str) -> None:
-        """Count `task` as a connection of `host` until it ends, so that the limits apply."""
-        self._abandoned_writes.add(task)
-        self._by_address[host] += 1
-        task.add_done_callback(self._abandoned_writes.discard)
-        task.add_done_callback(lambda _: self._forget_address(host))
 
     async def _first_byte(
         self, sock: socket.socket, host: str, policy: IncomingTlsPolicy

@@ -336,7 +336,7 @@ def test_handler_that_must_finish_outlives_its_connection(caplog) -> None:
     assert not caplog.records
 
 
-def test_abandoned_write_counts_as_a_connection_until_it_ends() -> None:
+def test_abandoned_write_does_not_count_as_a_connection() -> None:
     begun, resumed = asyncio.Event(), asyncio.Event()
     limiter = ConnectionLimiter(total_max=1, per_client_max=lambda: 0)
 
@@ -350,11 +350,10 @@ def test_abandoned_write_counts_as_a_connection_until_it_ends() -> None:
     async def scenario(peer: Peer) -> None:
         peer.writer.write(PUT)
         await begun.wait()
-        peer.writer.write_eof()
-        assert await peer.reader.read() == b""
         assert not limiter.try_acquire("127.0.0.1")
-        resumed.set()
+        peer.writer.write_eof()
         await until(lambda: limiter.try_acquire("127.0.0.1"))
+        resumed.set()
 
     run(write, scenario, limiter)
 

@@ -411,7 +411,7 @@ def test_each_call_times_out_at_its_own_deadline() -> None:
     run(scenario)
 
 
-async def test_abandoned_write_counts_as_a_connection_until_it_ends() -> None:
+async def test_abandoned_write_finishes_and_does_not_count_as_a_connection() -> None:
     begun, resumed, ended = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
     async def write(*_: object) -> None:
@@ -430,10 +430,10 @@ async def test_abandoned_write_counts_as_a_connection_until_it_ends() -> None:
     await first.close()
     await asyncio.gather(writing, return_exceptions=True)
     await until(lambda: not server.connections)
-    with pytest.raises(RpcRefusedError):
-        await second.connect(to)
+    await second.connect(to)
     resumed.set()
     await until(ended.is_set)
-    await third.connect(to)
+    with pytest.raises(RpcRefusedError):
+        await third.connect(to)
     for one in second, third, server:
         await one.close()
