@@ -55,15 +55,25 @@ def test_import_writes_every_record(cluster, monkeypatch):
     cluster.wait_until(lambda: len(s1.get("catalog/nodes")) == 641, within_s=10)
 
 
-def test_restore_completes_once_the_servers_hold_its_upload(cluster):
+def test_restore_is_dropped_during_its_upload_and_can_be_repeated(cluster):
     [s1] = cluster.start("s1")
     s1.put("kv/a", 1)
     snapshot = s1.http("GET", "snapshot").body
     s1.put("kv/a", 2)
     s1.sync_s = SLOW_SYNC_S
-    abandon_after(cluster, 1.5 * SLOW_SYNC_S, s1, "PUT", "snapshot", snapshot)
-    cluster.wait_until(lambda: s1.get("kv/a?raw") == 1, within_s=10)
-    cluster.wait_until(lambda: "snapshot restore: completed" in str(cluster.log.lines))
+    index, request = applied_index(s1), s1.begin("PUT", "snapshot", snapshot)
+    while applied_index(s1) == index:
+        cluster.advance(SLOW_SYNC_S / 10)
+    request.cancel()
+    cluster.advance(5)
+    assert s1.get("kv/a?raw") == 2
+    assert "snapshot restore: ended without restoring anything" in str(cluster.log.lines)
+    s1.put("snapshot", snapshot)
+    assert s1.get("kv/a?raw") == 1
+
+
+def applied_index(server):
+    return server.get("agent/self")["Stats"]["raft"]["applied_index"]
 
 
 def test_restore_that_waits_for_a_leader_is_dropped(cluster):
