@@ -7,7 +7,7 @@ source, and is restored only for a check with the same digest.
 
 import hashlib
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import cache
 from typing import Final, cast
 
@@ -74,3 +74,26 @@ def match_results(
             if states_of[digest]:
                 matched[check.id] = states_of[digest].pop()
     return matched
+
+
+def formerly_failing(
+    states: Collection[LastState], checks: Mapping[str, CheckDefinition]
+) -> set[str]:
+    """Return the IDs of the `checks` that may have failed before the restart, however long ago.
+
+    An edit can change both a check's probe and its ID. A failure that matches none of `checks`
+    therefore counts for each check without a result that has its ID, or its service and tag.
+    """
+    failures = {state for state in states if state.status is HealthStatus.CRITICAL}
+    if not failures:
+        return set()
+    results = match_results(states, checks)
+    unmatched = failures.difference(results.values())
+    ids = {state.check_id for state in unmatched}
+    owners = {(state.service_id, state.tag) for state in unmatched}
+    edited = {
+        check.id
+        for check in checks.values()
+        if check.id not in results and (check.id in ids or (check.service_id, check.tag) in owners)
+    }
+    return edited | {check_id for check_id, state in results.items() if state in failures}

@@ -117,6 +117,57 @@ async def test_check_without_a_matching_result_runs_at_once(host):
     assert host.statuses == {"service:db": CRITICAL}
 
 
+EDITED = TOLERANT | {"TCP": "db:9"}
+
+
+@pytest.mark.parametrize("stop", ["stop", "crash", "reboot"])
+@pytest.mark.parametrize(
+    ("old", "new", "status"),
+    [
+        ([DOWN], [db(EDITED)], CRITICAL),
+        ([DOWN], [db(UP, EDITED)], CRITICAL),
+        ([DOWN], [db(UP, TOLERANT)], CRITICAL),
+        ([DOWN], [db(EDITED | {"CheckID": "renamed"})], CRITICAL),
+        ([UP], [db(EDITED)], PASSING),
+        ([DOWN], [db(EDITED, DOWN)], PASSING),
+        ([DOWN], [defined("other", Check=EDITED)], PASSING),
+        ([ROLE | {"TCP": DOWN["TCP"]}], [db(UP, EDITED)], PASSING),
+    ],
+)
+@in_virtual_time
+async def test_first_failure_counts_at_once_if_the_check_had_failed(host, stop, old, new, status):
+    await start(host, *old)
+    await (host.stop() if stop == "stop" else host.crash())
+    if stop == "reboot":
+        host.boot_id = "second boot"
+    host.results[EDITED["TCP"]] = CRITICAL
+    host.start(new)
+    await sleep(2 * PROBE_S)
+    assert dict(by_name(host))["tolerant"] == status
+
+
+@in_virtual_time
+async def test_check_that_passed_before_a_reboot_keeps_its_tolerance(host):
+    await start(host, DOWN, EDITED)
+    await host.stop()
+    host.boot_id, host.results[EDITED["TCP"]] = "second boot", CRITICAL
+    host.start([db(EDITED, UP)])
+    await sleep(2 * PROBE_S)
+    assert dict(by_name(host))["tolerant"] == PASSING
+
+
+@in_virtual_time
+async def test_failure_that_was_saved_without_its_service_counts_for_its_id(host):
+    await start(host, DOWN)
+    await host.stop()
+    for state in host.saved.last_states:
+        host.disk.commit(last_state_plan(state.check_id, replace(state, service_id=None)))
+    host.results[EDITED["TCP"]] = CRITICAL
+    host.start([db(EDITED)])
+    await sleep(2 * PROBE_S)
+    assert host.statuses == {"service:db": CRITICAL}
+
+
 @in_virtual_time
 async def test_renumbered_result_is_saved_only_under_its_new_id(host):
     await start(host, UP, TTL)
