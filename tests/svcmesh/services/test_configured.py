@@ -1,6 +1,9 @@
 """How definitions from configuration files combine with registrations from the API."""
 
+from asyncio import sleep
+
 import pytest
+from msgspec.structs import replace
 
 from svcmesh.errors import (
     ConfigError,
@@ -100,7 +103,88 @@ async def test_reload_pauses_after_each_change_and_swaps_an_instance_in_one(host
     monkeypatch.setattr(local_module, "run_sliced", observe)
     local = host.start([defined("db"), defined(ID="web-1")], [ttl("old")])
     await local.reconfigure([defined(ID="web-2")], [ttl("new")])
-    assert seen == [{"web-1", "old"}, {"web-2", "old"}, {"web-2", "old", "new"}, {"web-2", "new"}]
+    assert seen == [
+        {"web-1", "old"},
+        {"web-1", "old", "new"},
+        {"web-2", "old", "new"},
+        {"web-2", "new"},
+    ]
+
+
+@pytest.mark.parametrize(
+    ("old", "names", "new"),
+    [
+        (ttl("c", "web"), "db web", [ttl("ready")]),
+        (ttl("c", "web"), "db web", [ttl("c")]),
+        (ttl("c", "web"), "web", [replace(ttl("c"), status=PASSING), ttl("d", "web")]),
+        (ttl("c"), "web", [ttl("c", "web")]),
+        (ttl("c"), "db web", [ttl("renamed")]),
+    ],
+)
+@in_virtual_time
+async def test_instance_that_ends_up_critical_passes_at_no_step_of_a_reload(
+    host, monkeypatch, old, names, new
+):
+    async def observe(steps):
+        for _ in steps:
+            failing = {one.service_id for one in host.checks.values() if one.status == CRITICAL}
+            assert "" in failing or failing == host.services.keys()
+
+    monkeypatch.setattr(local_module, "run_sliced", observe)
+    local = host.start([defined("web")], [old])
+    await local.reconfigure(map(defined, names.split()), new)
+    assert owners(host) == {one.id: one.service_id for one in new}
+
+
+@pytest.mark.parametrize(
+    "lose",
+    [
+        lambda local: local.deregister_service("web"),
+        lambda local: local.register_service(defined("web"), replaces_checks=True),
+        lambda local: local.deregister_check("c"),
+        lambda _: sleep(100),
+    ],
+    ids=["deregistration", "replaced checks", "removed check", "critical for too long"],
+)
+@in_virtual_time
+async def test_lost_check_from_a_file_is_a_failure_while_its_service_is_registered(host, lose):
+    local, checks = host.start(), [replace(ttl("c", "web"), deregister_after_s=90)]
+    await local.register_service(defined("web"))
+    await local.reconfigure([], checks)
+    await lose(local)
+    await local.register_service(defined("web"))
+    assert "run `svcmesh reload`" in local.running.failures["check c"]
+    await local.deregister_service("web")
+    assert local.running.failures == {}
+    await local.register_service(defined("web"))
+    await local.reconfigure([], checks)
+    assert (local.running.failures, owners(host)) == ({}, {"c": "web"})
+
+
+@in_virtual_time
+async def test_check_that_a_reload_removes_is_never_a_failure(host, monkeypatch):
+    async def observe(steps):
+        assert not any(local.running.failures for _ in steps)
+
+    monkeypatch.setattr(local_module, "run_sliced", observe)
+    local = host.start([WEB])
+    await local.reconfigure([defined("web")], [ttl("new", "web")])
+    assert local.running.failures == {}
+
+
+@in_virtual_time
+async def test_reload_gives_registered_checks_the_new_name_and_tags_but_no_new_ttl(host):
+    local = host.start([defined("web")])
+    await local.register_check(ttl("c", "web"))
+    await local.report("c", PASSING, "")
+    await local.set_maintenance("web", "repair")
+    await sleep(40)
+    await local.reconfigure([defined("shop", ID="web", Tags=["v2"])])
+    records = [*host.checks.values(), *map(local.running.check_record, host.checks)]
+    assert [(one.service_name, one.service_tags) for one in records] == [("shop", ("v2",))] * 4
+    assert host.statuses["c"] == PASSING
+    await sleep(21)
+    assert host.statuses["c"] == CRITICAL
 
 
 @pytest.mark.parametrize(
