@@ -187,8 +187,8 @@ def recover(client: Client = CLIENT) -> None:
     directory. Writes that only the lost servers had are lost. Recovery is rejected if other servers
     appear to be alive or have newer data; the error says what was found and what to do.
 
-    A server without a leader accepts the ACL tokens on its disk, even after a restart, but only for
-    this command and for diagnostics.
+    For this command and for diagnostics, a server without a leader accepts the ACL tokens on its
+    disk, even after a restart, and even if they were never committed.
     """
     with failing("Error recovering the store"), may_still_complete(RECOVERY_WARNING):
         client.send("PUT", "/v1/operator/raft/recover")
