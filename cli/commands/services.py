@@ -80,11 +80,11 @@ def register(
         body: dict[str, object] = {
             "ID": id or "",
             "Name": name,
-            "Tags": list(tag),
+            "Tags": list(tag) or None,
             "Port": port or 0,
             "Address": address or "",
             "TaggedAddresses": tagged,
-            "Meta": dict(key_value_pairs("meta", meta)),
+            "Meta": dict(key_value_pairs("meta", meta)) or None,
         }
         if kind:
             body["Kind"] = kind

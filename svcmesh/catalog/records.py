@@ -141,7 +141,7 @@ class ServiceRecord(OptionalServiceFields, frozen=True, gc=False, array_like=Tru
     weight_warning: U16 = 1
     enable_tag_override: bool = False
     given_empty: Texts | None = None
-    """As in `NodeRecord`."""
+    """Which of "meta" and "tags" were set but empty, which the API distinguishes from absent."""
 
 
 PROXY_KIND: Final = "connect-proxy"

@@ -37,6 +37,12 @@ CREATIONS: Final = "creations"
 IS_SIDECAR: Final = "LocallyRegisteredAsSidecar"
 """The JSON key that marks a persisted service as a sidecar, as in Consul's agent files."""
 
+GIVEN_EMPTY: Final = "GivenEmpty"
+"""The JSON key that says that a persisted service was registered with its empty `Meta` or `Tags`.
+
+Releases before 1.10.0 saved both fields even if the registration had omitted them.
+"""
+
 REGISTRATIONS: Final = tuple(f"{name}/" for name in (SERVICES, CHECKS, CHECK_STATES, CREATIONS))
 """Path prefixes in the data directory that this module writes. They can hold thousands of files."""
 
@@ -126,6 +132,7 @@ def service_plan(service_id: str, definition: ServiceDefinition | None) -> FileC
     if definition is not None:
         content = definition_to_json(replace(definition, checks=()))
         content |= {IS_SIDECAR: True} if definition.is_sidecar else {}
+        content |= {GIVEN_EMPTY: True} if definition.record.given_empty else {}
     return {f"{SERVICES}/{_digest(service_id)}": _encoded(content)}
 
 
@@ -168,6 +175,8 @@ def last_state_plan(check_id: str, state: LastState | None) -> FileChanges:
 def _parse_service(raw: bytes, where: str) -> ServiceDefinition:
     content = json.loads(raw)
     definition = parse_service_definition(content, where=where, strict=False)
+    if not content.get(GIVEN_EMPTY):
+        definition = replace(definition, record=replace(definition.record, given_empty=None))
     return replace(definition, is_sidecar=content.get(IS_SIDECAR) is True)
 
 

@@ -118,12 +118,17 @@ def health_json(row: ServiceRow) -> Json:
 
 
 def selected_json(row: ServiceRow) -> Json:
-    """Render an instance for a prepared query. As in Consul, empty tags and checks are null."""
+    """Render an instance for a prepared query. As in Consul, absent tags and checks are null."""
+    no_tags = () if "tags" in (row.record.given_empty or ()) else None
     return {
         "Node": node_json(row.node),
-        "Service": {**node_service_json(row), "Tags": row.record.tags or None},
+        "Service": {**node_service_json(row), "Tags": row.record.tags or no_tags},
         "Checks": [
-            {**check_json(check), "ServiceTags": check.record.service_tags or None}
+            {
+                **check_json(check),
+                "ServiceTags": check.record.service_tags
+                or (no_tags if check.record.service_id else None),
+            }
             for check in row.all_checks()
         ]
         or None,

@@ -134,7 +134,6 @@ def parse_service(fields: JsonFields) -> ServiceRecord:
     """
     # Clients send back what they have read, including these derived fields.
     fields.skip("CreateIndex", "ModifyIndex", "Datacenter", "ContentHash")
-    given_empty = read_empty_maps(fields, meta="Meta")
     record = read_service(
         fields, name_as="Service", weight_absent=0, is_native=read_connect(fields)[0]
     )
@@ -145,7 +144,7 @@ def parse_service(fields: JsonFields) -> ServiceRecord:
         raise RegistrationError("Must provide service name with ID")
     if problem := service_problem(record):
         raise RegistrationError(problem)
-    return replace(record, given_empty=given_empty)
+    return record
 
 
 def check_service_meta(service: ServiceRecord, node: str) -> None:

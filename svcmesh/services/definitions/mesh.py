@@ -126,8 +126,8 @@ def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) 
     body: dict[str, Any] = {
         "Name": record.name + SIDECAR,
         "Address": address,
-        "Tags": list(record.tags),
-        "Meta": dict(record.meta),
+        "Tags": list(record.tags) or None,
+        "Meta": dict(record.meta) or None,
     }
     if not fields.first_nonempty("Check"):
         listening_check = {

@@ -236,17 +236,20 @@ def read_service(
         tagged_addresses[tag] = TaggedAddress(inner.string("Address"), inner.integer("Port"))
         inner.finish()
     port, ports = read_ports(fields)
+    tags, meta = fields.optional_strings("Tags"), fields.optional_strings_map("Meta")
+    given_empty = (("meta",) if meta == {} else ()) + (("tags",) if tags == () else ())
     record = ServiceRecord(
         id=fields.string("ID") or name,
         name=name,
-        tags=fields.strings("Tags"),
+        tags=tags or (),
         port=port,
         address=fields.string("Address"),
         tagged_addresses=tagged_addresses,
-        meta=fields.strings_map("Meta"),
+        meta=meta or {},
         weight_passing=passing,
         weight_warning=warning,
         enable_tag_override=fields.boolean("EnableTagOverride"),
+        given_empty=given_empty or None,
         ports=ports,
         socket_path=fields.string("SocketPath"),
         locality=read_locality(fields),
@@ -285,7 +288,6 @@ def definition_to_json(definition: ServiceDefinition) -> dict[str, object]:
     value: dict[str, object] = {
         "ID": record.id,
         "Name": record.name,
-        "Tags": list(record.tags),
         # Consul rejects a definition that has both `Port` and `Ports`.
         "Port": 0 if record.ports else record.port,
         "Address": record.address,
@@ -293,11 +295,15 @@ def definition_to_json(definition: ServiceDefinition) -> dict[str, object]:
             key: {"Address": tagged.address, "Port": tagged.port}
             for key, tagged in record.tagged_addresses.items()
         },
-        "Meta": dict(record.meta),
         "Weights": {"Passing": record.weight_passing, "Warning": record.weight_warning},
         "EnableTagOverride": record.enable_tag_override,
         **optional_json(record),
     }
+    given_empty = record.given_empty or ()
+    if record.tags or "tags" in given_empty:
+        value["Tags"] = list(record.tags)
+    if record.meta or "meta" in given_empty:
+        value["Meta"] = dict(record.meta)
     if isinstance(record, MeshServiceRecord):
         if record.proxy:
             value |= {"Kind": record.kind, "Proxy": orjson.loads(record.proxy)}

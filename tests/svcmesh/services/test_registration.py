@@ -18,6 +18,7 @@ from svcmesh.errors import (
 )
 from svcmesh.services.checks.maintenance import maintenance_id
 from svcmesh.services.definitions.checks import Alias, CheckDefinition
+from svcmesh.services.persistence import service_plan
 from svcmesh.services.probes.script import ScriptProbe
 from svcmesh.services.validation import ScriptPolicy
 from tests.svcmesh.services.checks.tables import PASSING, check, ttl_check
@@ -173,3 +174,11 @@ async def test_stopped_agent_probes_publishes_and_writes_nothing(host):
     before = host.probes, host.checks, host.disk.writes
     await asyncio.sleep(3600)
     assert (host.probes, host.checks, host.disk.writes) == before
+
+
+@in_virtual_time
+async def test_empty_fields_that_an_earlier_release_saved_count_as_omitted(host):
+    [name] = service_plan("web", None)
+    host.disk.commit({name: b'{"ID": "web", "Name": "web", "Tags": [], "Meta": {}}'})
+    host.start()
+    assert host.services["web"].given_empty is None

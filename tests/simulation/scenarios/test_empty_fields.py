@@ -1,0 +1,23 @@
+"""As in Consul, a service's empty `Meta` and `Tags` differ from omitted ones."""
+
+import pytest
+
+
+@pytest.mark.parametrize("fields", [{}, {"Meta": {}}, {"Tags": []}])
+def test_empty_field_stays_empty_and_omitted_field_stays_null(cluster, fields):
+    [s1] = cluster.start("s1", services=[{"ID": "file", "Name": "web", **fields}])
+    [c1] = cluster.start("c1")
+    c1.register("web", 80, **fields)
+    external = {"Node": "db", "Address": "10.9.9.9", "Service": {"Service": "web", **fields}}
+    s1.put("catalog/register", external)
+    s1.post("query", {"Name": "web", "Service": {"Service": "web"}})
+
+    def listed():
+        services = [one["Service"] for one in s1.get("query/web/execute")["Nodes"]]
+        return [(one["Meta"], one["Tags"]) for one in services]
+
+    expected = [(fields.get("Meta"), fields.get("Tags"))] * 3
+    assert listed() == expected
+    c1.restart()
+    cluster.advance(5)
+    assert listed() == expected
