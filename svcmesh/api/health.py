@@ -86,7 +86,7 @@ def node(call: Call) -> Read:
 
     def build() -> Rows:
         found = view.node(name)
-        rows = () if found is None else tuple(found.all_checks())
+        rows = () if found is None else tuple(found.sorted_checks())
         if found is not None and adds_retained:
             rows += tuple(row for row in found.checks.values() if row.is_retained)
         return Rows(rows, check_json, keep=keep)
@@ -114,7 +114,7 @@ def state(call: Call) -> Read:
         call,
         (CHECKS, INSTANCES),
         view.nodes,
-        expand=lambda node: tuple(node.all_checks()),
+        expand=NodeRow.sorted_checks,
         also=None if wanted == "any" else lambda row: row.record.status == wanted,
     )
 

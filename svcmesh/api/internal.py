@@ -174,7 +174,7 @@ def _node_steps(row: NodeRow, acl_filter: ResultFilter) -> Generator[None, None,
             acl_filter.instances,
             node_service_json,
         ),
-        ("Checks", [*row.all_checks()], acl_filter.checks, _check_json),
+        ("Checks", row.sorted_checks(), acl_filter.checks, _check_json),
     )
     for name, items, is_readable, render in rows:
         found, keep = list[orjson.Fragment](), all_of(has_shown_node, is_readable)

@@ -27,6 +27,7 @@ from svcmesh.catalog.view.rows import (
     NodeRow,
     ServiceGroup,
     ServiceRow,
+    check_order,
     group_keys,
 )
 from svcmesh.catalog.view.topics import (
@@ -198,7 +199,7 @@ class ShownRows:
         """
         if state not in ("any", HealthStatus.PASSING):
             held = self._not_passing.get(state, {})
-            yield from sorted(held, key=lambda row: (row.node.key, row.record.id))
+            yield from sorted(held, key=lambda row: (row.node.key, check_order(row)))
             return
         for node in self.nodes():
             for row in node.all_checks():

@@ -48,6 +48,7 @@ from svcmesh.catalog.view.rows import (
     CheckRow,
     NodeRow,
     ServiceRow,
+    check_order,
     group_keys,
 )
 from svcmesh.catalog.view.suspects import Suspects
@@ -385,7 +386,7 @@ class CatalogView:
             if others is None:
                 node.checks_by_service[record.service_id] = (row,)
             else:
-                at = bisect_right(others, _order(row), key=_order)
+                at = bisect_right(others, check_order(row), key=check_order)
                 node.checks_by_service[record.service_id] = (*others[:at], row, *others[at:])
             if node.is_shown and row.is_attached:
                 self._rows.show_check(row)
@@ -419,8 +420,3 @@ def _serf_check(is_alive: bool) -> CheckRecord:
 def _spelling(node: NodeRow, record: NodeRecord) -> str:
     """Return an external node's name in the case in which it was registered."""
     return record.name if record.name.lower() == node.key else node.key
-
-
-def _order(row: CheckRow) -> str:
-    """Return the sort key that lists an instance's or node's checks in Consul's order."""
-    return row.record.id.lower()

@@ -204,3 +204,15 @@ async def test_index_of_all_checks_changes_when_an_instance_moves_to_another_por
         agent.change(ExternalNode("passing"), moved)
         after = await client.get(f"/v1/health/{path}")
     assert (after.json, after.index > before.index) == (before.json, changes)
+
+
+@pytest.mark.parametrize("path", ["node/db", "state/any", "state/passing", "state/critical"])
+async def test_checks_of_a_node_are_sorted_by_id_ignoring_case(client, agent, path):
+    owner, status = ExternalNode("db"), "critical" if "critical" in path else "passing"
+    agent.change(owner, NodeRecord("db", "10.0.0.1", "dc1"))
+    agent.change(owner, CheckRecord("m", "m", status))
+    for name in "z", "Z", "a":
+        agent.change(owner, ServiceRecord(name, name))
+        agent.change(owner, CheckRecord(name, name, status, service_id=name))
+    listed = (await client.get(f"/v1/health/{path}")).json
+    assert [one["CheckID"] for one in listed if one["Node"] == "db"] == ["a", "m", "Z", "z"]
