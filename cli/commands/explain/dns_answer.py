@@ -3,7 +3,9 @@
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
+from dnsserver.instances import ServiceAnswer
 from dnsserver.records import AAAA, CNAME, NOERROR, NXDOMAIN, SRV, A
+from svcmesh.routing.reasons import address_reason
 
 if TYPE_CHECKING:
     from dnslib import DNSRecord
@@ -27,6 +29,13 @@ class DnsAnswer:
         )
         """The addresses and host names in the response, in the form of `normalized_host`."""
         self.has_result: Final = reply.header.rcode in (NOERROR, NXDOMAIN)
+
+    def address_problem(self, instance: ServiceAnswer) -> str:
+        """Return why this response cannot contain an instance's address, or "" if it can."""
+        reply = self._reply
+        type_ = reply.q.qtype if reply.q.qtype in (A, AAAA) else None
+        # Without a CNAME, NOERROR means that some instance has an IP address, of either family.
+        return address_reason(instance, type_, others_have_ip=reply.header.rcode == NOERROR)
 
     def lists_all(self, instance_count: int) -> bool:
         """Return whether no limit, truncation or split can be why an instance is missing.

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
+from dnsserver.instances import NodeAnswer, ServiceAnswer
 from dnsserver.names import CONNECT, NodeName, ServiceName
 from svcmesh.catalog.view.health import is_served
 from svcmesh.lib.golang.formats import join_host_port
@@ -48,6 +49,7 @@ class CatalogEntry:
     where: str
     hosts: frozenset[str]
     """Every address or host name that DNS might return for the instance."""
+    dns_data: ServiceAnswer
     problems: tuple[str, ...]
     """The instance's failing checks, and the tag that it lacks."""
 
@@ -101,7 +103,7 @@ def merge_instances(
         elif has_all_verdicts:
             reasons = (NOT_RECEIVED,)
         elif is_answer_complete and entry.hosts.isdisjoint(answer.hosts):
-            reasons = (NOT_IN_ANSWER,)
+            reasons = (answer.address_problem(entry.dns_data) or NOT_IN_ANSWER,)
         else:
             reasons = ()
         is_hidden = reasons in ((NOT_RECEIVED,), (NOT_IN_ANSWER,)) and answer.has_result
@@ -126,5 +128,24 @@ def _entry(listed: Json, tag: str | None, only_passing: bool) -> CatalogEntry:
         hosts += (node.get("TaggedAddresses") or {}).values()
     where = join_host_port(address, service["Port"])
     return CatalogEntry(
-        node["Node"], service["ID"], where, frozenset(map(normalized_host, hosts)), tuple(problems)
+        node["Node"],
+        service["ID"],
+        where,
+        frozenset(map(normalized_host, hosts)),
+        _dns_data(node, service),
+        tuple(problems),
+    )
+
+
+def _dns_data(node: Json, service: Json) -> ServiceAnswer:
+    """Return the addresses from which DNS chooses for an instance in the health API's format."""
+    of_node, of_service = node.get("TaggedAddresses") or {}, service.get("TaggedAddresses") or {}
+    tags = "lan_ipv4", "lan_ipv6"
+    return ServiceAnswer(
+        NodeAnswer(node["Node"], node["Address"], **{tag: of_node.get(tag, "") for tag in tags}),
+        service["Service"],
+        service["Address"],
+        service["Port"],
+        weight=1,
+        **{tag: of_service[tag]["Address"] for tag in tags if tag in of_service},
     )
