@@ -225,3 +225,14 @@ def test_holders_share_on_a_kernel_without_stable_namespace_numbers(parent: Path
     two.publish(PASSING)
     assert one.others() == [PASSING]
     two.close()
+
+
+@pytest.mark.parametrize(("address", "is_shared"), [("localhost:8500", False), ("a:8500", True)])
+def test_loopback_address_is_another_agent_in_another_network_namespace(address, is_shared):
+    def identity(namespace):
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(os, "stat", lambda _: SimpleNamespace(st_ino=namespace))
+            return sharing._agent_identity(parse_address(address))
+
+    assert identity(1) == identity(1)
+    assert (identity(1) == identity(2)) == is_shared
