@@ -101,7 +101,7 @@ class _PingResult(Struct, frozen=True):
     error: str = ""
     """Why the server is unreachable; empty if it responded."""
     has_leader: bool | None = None
-    """None if the server did not say, for example because its release is too old."""
+    """None if the server did not say, for example because it is overloaded."""
 
 
 def _is_leaderless(results: Sequence[_PingResult]) -> bool:
@@ -183,7 +183,7 @@ class DcHealthTable:
         return list(await asyncio.gather(*map(self._check, self._wan.datacenters())))
 
     async def _view_of(self, server: Address) -> list[DcHealth]:
-        """Return another local server's view. It is empty if that server hangs or is too old."""
+        """Return another local server's view. It is empty if that server hangs or fails."""
         call = self._calls.call(server, GetOwnDcHealth(), timeout_s=ASK_TIMEOUT_S / 2)
         try:
             return await self._calls.watchdog.wait_if_responsive(server, call)

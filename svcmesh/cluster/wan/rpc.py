@@ -270,7 +270,7 @@ class DatacenterRpc:
         try:
             return await send(to, AwaitSilence(datacenter, wait_s), timeout_s=wait_s + SLOW_S)
         except RpcError:
-            # The server is overloaded or runs 1.7.0. It may be the only one that has a path.
+            # The server is overloaded, but may be the only one that has a path.
             await asyncio.sleep(wait_s)
             return False
         except SvcmeshError:

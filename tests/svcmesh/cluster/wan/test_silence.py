@@ -49,19 +49,19 @@ def test_large_transfer_on_a_thin_link_is_no_silence(is_upload, starts_at):
     run(scenario, Wire(0.3, bytes_per_s=100_000))
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_dead_local_server_is_ignored_but_an_old_one_may_have_a_path(is_old):
-    async def unknown_method(*_):
-        raise RpcError(ErrorCode.UNKNOWN_METHOD, "dc.silence")
+@pytest.mark.parametrize("is_overloaded", [False, True])
+def test_dead_local_server_is_ignored_but_an_overloaded_one_may_have_a_path(is_overloaded):
+    async def overloaded(*_):
+        raise RpcError(ErrorCode.OVERLOADED, "dc.silence")
 
     async def scenario(world):
         world.host("b").kill()
-        if is_old:
-            world.start("b", silence=unknown_method)
+        if is_overloaded:
+            world.start("b", silence=overloaded)
         await states(world, 5)
         world.cut_wan(60)
         await asyncio.sleep(4)
-        assert await states(world, 5) == {not is_old}
+        assert await states(world, 5) == {not is_overloaded}
 
     run(scenario)
 
