@@ -116,7 +116,7 @@ async def _add_remote_service(
     )
     if is_current or last is None:
         return {}
-    return {"StaleSeconds": round(asyncio.get_running_loop().time() - last.reachable_at)}
+    return {"StaleSeconds": round(asyncio.get_running_loop().time() - last.current_at)}
 
 
 async def why_query(call: Call) -> Response:

@@ -1,8 +1,9 @@
 """Fetches the targets of routing policies in other datacenters, without holding up lookups.
 
 Instances come from the cache of cross-datacenter DNS. A lookup waits at most `WAIT_S` for each
-datacenter and `SERVFAIL_AFTER_S` for all of them, while the fetches continue. After a fetch has
-failed, no lookup waits for that datacenter until a retry in the background succeeds.
+datacenter and `SERVFAIL_AFTER_S` for all of them, while the fetches continue. It waits only briefly
+for a lost datacenter (`cluster/wan/outages.py`). A fetch that is merely slow moves no traffic if
+the name has a last result.
 """
 
 import asyncio
@@ -16,7 +17,7 @@ from dnsserver.directory import PendingLookup, RemoteLookupFailure
 from dnsserver.pool import ServicePool
 from svcmesh.cluster.wan.distances import OtherDatacenters
 from svcmesh.cluster.wan.stale_results import SERVFAIL_AFTER_S
-from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcPlace
+from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
 from svcmesh.routing.evaluation import UnknownDatacenter, Unreachable
@@ -24,9 +25,12 @@ from svcmesh.routing.selectors import Selector
 
 WAIT_S: Final = 1.0
 """How long one lookup waits for one datacenter in total."""
+LOST_WAIT_S: Final = 0.1
+"""How long it waits for all lost datacenters together, whose last results a local server has."""
+LATE_WAIT_S: Final = 0.3
+"""After an overdue fetch, how much longer it waits for all names that have a previous result."""
 WAITING_MAX: Final = 2048
 """Maximum number of fetches that lookups wait for. Further lookups skip to their next stage."""
-RETRY_S: Final = 2.0
 ORDER_FRESH_S: Final = 5.0
 """After this long, the list of datacenters is refreshed in the background when it is used."""
 ORDER_VALID_S: Final = 30.0
@@ -55,6 +59,8 @@ class LastKnown(NamedTuple):
     instances: ServicePool
     reachable_at: float
     """When its datacenter was last known to be reachable, in event loop time."""
+    current_at: float
+    """When the result itself was last known to be current."""
 
 
 class RemoteServices(Protocol):
@@ -66,9 +72,15 @@ class RemoteServices(Protocol):
     def last_known(self, name: RemoteName) -> LastKnown | None:
         """Return the last result, if `dns_config.max_stale` allows serving it."""
 
+    def previous(self, name: RemoteName) -> ServicePool | None:
+        """Return the last result or a recent empty one, unless a later request has failed."""
+
+    def is_lost(self, datacenter: str) -> bool:
+        """Return whether a datacenter is known to be lost. The first call starts to watch it."""
+
 
 class RemoteTargets:
-    """The state that all lookups share: running fetches, outages and the order of datacenters."""
+    """The state that all lookups share: running fetches and the order of datacenters."""
 
     def __init__(
         self,
@@ -81,11 +93,9 @@ class RemoteTargets:
 
         `knows_datacenters` returns False while that list may be incomplete.
         """
-        self._services, self._places, self._knows_datacenters = services, places, knows_datacenters
+        self.services, self._places, self._knows_datacenters = services, places, knows_datacenters
         self._unknown = UnknownDatacenter(rng)
         self._fetches = SharedTasks[RemoteName, _Fetched]()
-        self._retries = SharedTasks[str, None]()
-        """One task for each datacenter that is known to be unreachable."""
         self._subsets: BoundedDict[tuple[ServicePool, Selector], ServicePool]
         self._subsets = BoundedDict(SUBSETS_MAX)
         self._ordering = SharedTasks[None, None]()
@@ -95,18 +105,14 @@ class RemoteTargets:
         self._waiting = 0
 
     async def close(self) -> None:
-        """Cancel all fetches and retries."""
+        """Cancel all fetches."""
         await cancel_and_wait([*self._fetches.values(), *self._ordering.values()])
-        await cancel_and_wait(self._retries.values())
 
     def find(self, name: RemoteName) -> "_Fetched | asyncio.Task[_Fetched]":
         """Return a remote service's instances, or the fetch that a lookup may wait for."""
-        found = self._services.live_service(name)
+        found = self.services.live_service(name)
         if isinstance(found, PendingLookup):
-            fetch = self._fetches.get_or_start(name, partial(self._fetch, name, found))
-            return RemoteLookupFailure.UNREACHABLE if name.datacenter in self._retries else fetch
-        if found is RemoteLookupFailure.UNREACHABLE:
-            self._note_unreachable(name)
+            return self._fetches.get_or_start(name, partial(_fetch, found))
         return found
 
     def select(
@@ -117,7 +123,7 @@ class RemoteTargets:
             return self._subset(found, selector)
         if found is RemoteLookupFailure.UNKNOWN:
             return self._unknown
-        if (last := self._services.last_known(name)) is None:
+        if (last := self.services.last_known(name)) is None:
             return Unreachable()
         return Unreachable(self._subset(last.instances, selector), last.reachable_at)
 
@@ -136,9 +142,19 @@ class RemoteTargets:
         is_usable = is_known and age_s < ORDER_VALID_S
         return None if is_usable or self._is_ordering_slow else task
 
+    def watch_others(self) -> None:
+        """Start to find out which of `others` are lost, for all of them at once."""
+        if isinstance(self._others, OtherDatacenters):
+            for datacenter in self._others.names:
+                self.services.is_lost(datacenter)
+
+    @property
+    def may_wait(self) -> bool:
+        return self._waiting < WAITING_MAX
+
     async def wait(self, task: "asyncio.Task[object]", timeout_s: float) -> None:
         """Wait for a task from `find` or `refresh_others`, unless too many lookups are waiting."""
-        if self._waiting < WAITING_MAX:
+        if self.may_wait:
             self._waiting += 1
             try:
                 await asyncio.wait([task], timeout=timeout_s)
@@ -154,28 +170,6 @@ class RemoteTargets:
             instances = (one for one in pool.instances() if selector.has_tags(one.tags))
             subset = self._subsets[pool, selector] = pool.like(instances)
         return subset
-
-    async def _fetch(self, name: RemoteName, pending: PendingLookup[ServicePool]) -> _Fetched:
-        found = await pending.fetch()
-        if found is RemoteLookupFailure.UNREACHABLE:
-            self._note_unreachable(name)
-        elif (retry := self._retries.get(name.datacenter)) is not None:
-            retry.cancel()
-        return found
-
-    def _note_unreachable(self, name: RemoteName) -> None:
-        if len(self._retries) < DATACENTERS_MAX:
-            self._retries.get_or_start(name.datacenter, partial(self._retry, name))
-
-    async def _retry(self, name: RemoteName) -> None:
-        """Look up `name` repeatedly until its datacenter responds or is no longer known."""
-        while True:
-            await asyncio.sleep(RETRY_S)
-            found = self._services.live_service(name)
-            if isinstance(found, PendingLookup):
-                found = await found.fetch()
-            if found is not RemoteLookupFailure.UNREACHABLE:
-                return
 
     def _note_slow_ordering(self) -> None:
         self._is_ordering_slow = True
@@ -210,6 +204,9 @@ class RemoteLookup:
         """How much longer this lookup may wait for each datacenter."""
         self._ends_at = inf
         """When this lookup stops waiting for any datacenter. Set when it first waits."""
+        self._lost_ends_at = self._late_ends_at = inf
+        """When `LOST_WAIT_S` and `LATE_WAIT_S` run out."""
+        self._overdue: set[RemoteName] = set()
         self._ordering: asyncio.Task[None] | None = None
         self._has_ordered = False
         self.is_used = False
@@ -225,7 +222,10 @@ class RemoteLookup:
             self._fetches[name] = found
             return None
         self._results[name] = found
-        return self._targets.select(name, found, selector)
+        selected = self._targets.select(name, found, selector)
+        if name in self._overdue and isinstance(selected, ServicePool) and not len(selected):
+            return Unreachable()  # Only a current result can show that there is no instance.
+        return selected
 
     def nearest(self) -> OtherDatacenters | Unreachable | None:
         self.is_used = True
@@ -245,7 +245,35 @@ class RemoteLookup:
     async def _wait_for(self, name: RemoteName, fetch: "asyncio.Task[_Fetched]") -> None:
         clock, datacenter = asyncio.get_running_loop().time, name.datacenter
         ends_at = min(clock() + self._left_s.setdefault(datacenter, WAIT_S), self._ends_at)
-        await self._targets.wait(fetch, max(0.0, ends_at - clock()))
+        targets, services = self._targets, self._targets.services
+        if self._overdue and services.previous(name) is not None:
+            ends_at = min(ends_at, self._late_ends_at)
+        # The timeout is short so that the wait ends soon after the datacenter is found to be lost.
+        while not fetch.done() and targets.may_wait:
+            if services.is_lost(datacenter):
+                self._lost_ends_at = min(self._lost_ends_at, clock() + LOST_WAIT_S)
+                ends_at = min(ends_at, self._lost_ends_at)
+            left_s = ends_at - clock()
+            await targets.wait(fetch, max(0.0, min(left_s, LOST_WAIT_S)))
+            if left_s <= LOST_WAIT_S:
+                break
         self._left_s[datacenter] = min(self._left_s[datacenter], ends_at - clock())
         is_done = fetch.done() and not fetch.cancelled()
-        self._results[name] = fetch.result() if is_done else RemoteLookupFailure.UNREACHABLE
+        self._results[name] = fetch.result() if is_done else self._give_up_on(name)
+
+    def _give_up_on(self, name: RemoteName) -> _Fetched:
+        """Return the result for a name whose fetch is overdue."""
+        if not self._overdue:
+            # The uplink may have failed. Further datacenters must then not take as long again.
+            self._late_ends_at = asyncio.get_running_loop().time() + LATE_WAIT_S
+            if self._has_ordered:
+                self._targets.watch_others()
+        self._overdue.add(name)
+        previous = self._targets.services.previous(name)
+        if previous is None or self._targets.services.is_lost(name.datacenter):
+            return RemoteLookupFailure.UNREACHABLE
+        return previous
+
+
+async def _fetch(pending: PendingLookup[ServicePool]) -> _Fetched:
+    return await pending.fetch()

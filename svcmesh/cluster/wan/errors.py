@@ -19,7 +19,15 @@ class UnreachableError(SvcmeshError):
         super().__init__("Remote DC has no server currently reachable")
 
 
-class NoServersError(UnreachableError):
+class RejectedError(UnreachableError):
+    """Consul has rejected one request, for example because of its token. Others may succeed."""
+
+
+class LocalServersError(UnreachableError):
+    """No local server responds, so the state of the remote datacenter is unknown."""
+
+
+class NoServersError(LocalServersError):
     """No local server is known that could forward the request."""
 
     def __init__(self) -> None:

@@ -21,7 +21,12 @@ from functools import partial
 from math import inf
 from typing import Final, Protocol
 
-from svcmesh.cluster.wan.errors import NoPathError, NoServersError, UnreachableError
+from svcmesh.cluster.wan.errors import (
+    LocalServersError,
+    NoPathError,
+    NoServersError,
+    UnreachableError,
+)
 from svcmesh.cluster.wan.keepalive import KeepaliveMonitor
 from svcmesh.cluster.wan.messages import NOT_DONE, AwaitSilence, GetLink, Link, Request, from_rpc
 from svcmesh.cluster.wan.read_order import Attempt, ReadOrder
@@ -82,6 +87,9 @@ class Calls(Protocol):
 
     def round_trip_s(self, datacenter: str) -> float:
         """Return the round-trip time to a datacenter, or 0 if it is not known."""
+
+    def is_pinged(self, datacenter: str) -> bool:
+        """Return False if Consul's servers handle the calls, so that no silence is detected."""
 
     def is_silent(self, datacenter: str) -> bool:
         """Return whether no local server hears from a datacenter; see `DatacenterRpc.is_silent`."""
@@ -233,12 +241,17 @@ class DatacenterRpc:
 
     # -- silence --------------------------------------------------------------------------------
 
+    def is_pinged(self, datacenter: str) -> bool:
+        """Return True, because the local servers ping every datacenter that they can call."""
+        return True
+
     def is_silent(self, datacenter: str) -> bool:
         """Return whether no local server has heard from a datacenter for a few seconds.
 
         The first call only starts to watch the datacenter, and returns False.
         """
-        return self._silence.is_silent(datacenter.lower())
+        name = datacenter.lower()
+        return name != self.datacenter and self._silence.is_silent(name)
 
     def silent_since(self, datacenter: str) -> float | None:
         """Return when `is_silent` became true; see `SilenceWatch.silent_since`."""
@@ -250,7 +263,7 @@ class DatacenterRpc:
         return path is not None and path.is_silent
 
     async def is_path_silent_within(self, datacenter: str, wait_s: float) -> bool | None:
-        """Wait for `is_path_silent`. Return None if this server does not ping the datacenter."""
+        """Wait for `is_path_silent`. Return None if this server cannot tell."""
         path = self._keepalive.paths.get(datacenter.lower())
         return None if path is None else await path.is_silent_within(wait_s)
 
@@ -316,6 +329,12 @@ class DatacenterRpc:
             return await self._keepalive.try_servers(list_targets, attempt, ends_at)
         except NoServersError:
             return await self._read_through_lost_servers(request, ends_at)
+        except UnreachableError:
+            if self._router.is_client:
+                hops = self._known_hops(request.datacenter)
+                if len(self._keepalive.down(hops)) == len(hops):
+                    raise LocalServersError from None
+            raise
 
     async def _read_through_lost_servers(self, request: Request, ends_at: float) -> object:
         """Try the local servers that gossip has declared failed, without retries."""

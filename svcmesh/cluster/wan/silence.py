@@ -32,6 +32,11 @@ IN_USE_S: Final = 120.0
 """An agent watches a datacenter for this long after it last needed to know."""
 
 
+def silent_after_s(round_trip_s: float) -> float:
+    """Return how long a datacenter may fail to respond before it is silent."""
+    return max(SILENT_S, SILENT_ROUND_TRIPS * round_trip_s)
+
+
 class WanPath:
     """Whether this server hears from any server of one remote datacenter.
 
@@ -46,6 +51,7 @@ class WanPath:
         """What had arrived from each server by then."""
         self._timeout: asyncio.TimerHandle | None = None
         self._timed_out = asyncio.Event()
+        self._was_ever_heard = False
 
     @property
     def is_overdue(self) -> bool:
@@ -63,16 +69,19 @@ class WanPath:
         self._reset()
         self._pinged_at = self._loop.time()
         self._received_bytes = {to: self._pool.received_bytes(*to) for to in servers}
-        timeout_s = max(SILENT_S, SILENT_ROUND_TRIPS * round_trip_s)
-        self._timeout = self._loop.call_later(timeout_s, self._time_out)
+        self._timeout = self._loop.call_later(silent_after_s(round_trip_s), self._time_out)
 
-    async def is_silent_within(self, wait_s: float) -> bool:
+    async def is_silent_within(self, wait_s: float) -> bool | None:
+        """Wait for `is_silent`. Return None while the outcome of the first ping is unknown."""
+        if not (self._was_ever_heard or self._has_heard() or self._timed_out.is_set()):
+            return None
         if self._timed_out.is_set() and self._has_heard():
             self._reset()
         await is_set_within(self._timed_out, wait_s)
         return self.is_silent
 
     def _reset(self) -> None:
+        self._was_ever_heard |= self._has_heard()
         self._timed_out.clear()
         if self._timeout is not None:
             self._timeout.cancel()
@@ -127,9 +136,11 @@ class SilenceWatch:
 
     async def _watch(self, datacenter: str) -> None:
         in_contact: AskServer | None = None
+        was_heard = False
         while self._now() - self._used_at[datacenter] < IN_USE_S:
             if in_contact is None or await in_contact(WAIT_S) is not False:
-                in_contact = await self._ask_all(datacenter, was_heard=in_contact is not None)
+                in_contact = await self._ask_all(datacenter, was_heard=was_heard)
+                was_heard |= in_contact is not None
             if in_contact is None:
                 await asyncio.sleep(RETRY_S)
         del self._used_at[datacenter]

@@ -9,7 +9,7 @@ from random import Random
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.cluster.wan.errors import NoPathError, RejectedError, UnreachableError
 from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.errors import SvcmeshError
 from svcmesh.migration.coexistence.active_store import ActiveStoreTracker
@@ -22,6 +22,7 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 
 NO_PATH: Final = "No path to datacenter"
 NOT_FOUND: Final = 404
+SERVER_ERROR: Final = 500
 
 Method = Callable[[str, Any], Awaitable[Any]]
 """Implements an RPC with Consul's HTTP API. It takes the datacenter and the request."""
@@ -87,6 +88,7 @@ class ConsulReads:
 
         Raises:
             NoPathError: Consul has no route to the datacenter.
+            RejectedError: The request is denied or invalid.
             UnreachableError: The request failed for any other reason.
         """
         via_local_servers = not self._active_store.is_svcmesh
@@ -115,6 +117,8 @@ class ConsulReads:
         if response.status not in (200, NOT_FOUND):
             text = response.body.decode("utf-8", "replace").strip()
             cause = SvcmeshError(f"{response.status} {text[:200]}")
+            if response.status < SERVER_ERROR:
+                raise RejectedError from cause
             raise (NoPathError if NO_PATH in text else UnreachableError) from cause
         return response
 
@@ -153,13 +157,14 @@ class CoexistenceCalls:
 
     def round_trip_s(self, datacenter: str) -> float:
         """Return the round-trip time to a datacenter, or 0 if it is unknown or Consul serves it."""
-        is_consul = self._reads.uses_consul(datacenter.lower())
-        return 0.0 if is_consul else self._remote.round_trip_s(datacenter)
+        return self._remote.round_trip_s(datacenter) if self.is_pinged(datacenter) else 0.0
+
+    def is_pinged(self, datacenter: str) -> bool:
+        return not self._reads.uses_consul(datacenter.lower())
 
     def is_silent(self, datacenter: str) -> bool:
         """Return whether a datacenter is silent. That is not known if Consul serves it."""
-        is_consul = self._reads.uses_consul(datacenter.lower())
-        return not is_consul and self._remote.is_silent(datacenter)
+        return self.is_pinged(datacenter) and self._remote.is_silent(datacenter)
 
     def silent_since(self, datacenter: str) -> float | None:
         return self._remote.silent_since(datacenter) if self.is_silent(datacenter) else None

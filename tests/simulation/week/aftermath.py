@@ -80,6 +80,6 @@ def check_log(site):
             site.report("no-error-logged", line)
         elif level == "[WARNING]" and not any(re.search(one, text) for one in ACTIONABLE_WARNINGS):
             # The lookups that this reports have really failed.
-            is_about_wan = "is not responding to lookups" in text
+            is_about_wan = re.search("is not responding to lookups|no local server responds", text)
             if not (is_about_wan and site.had_no_server(float(at), float(at))):
                 site.report("warnings-are-actionable", line)

@@ -180,7 +180,7 @@ class RemoteCache:
         return RemoteLookupFailure.UNREACHABLE if self._stale_s else self._pool
 
     def last_known(self, _: object) -> LastKnown:
-        return LastKnown(self._pool, asyncio.get_running_loop().time() - self._stale_s)
+        return LastKnown(self._pool, 0.0, asyncio.get_running_loop().time() - self._stale_s)
 
 
 @pytest.mark.parametrize(

@@ -23,6 +23,7 @@ from svcmesh.catalog.replica.changes import NodeBound, OwnNode, RecordChanged
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.cluster.wan.outages import PROBE_SERVICE
 from svcmesh.dns import remote, remote_cache, remote_codec
 from svcmesh.dns.remote import RemoteNames
 from svcmesh.dns.remote_codec import LookupNode, LookupService
@@ -71,6 +72,9 @@ class RemoteDatacenter:
     def is_silent(self, datacenter: str) -> bool:
         return False
 
+    def is_pinged(self, datacenter: str) -> bool:
+        return True
+
     def silent_since(self, datacenter: str) -> None:
         return None
 
@@ -85,7 +89,8 @@ class RemoteDatacenter:
         is_write: bool = False,
         waits_s: float = 0.0,
     ) -> object:
-        self.calls.append((method, body))
+        if PROBE_SERVICE not in repr(body):
+            self.calls.append((method, body))
         if datacenter != "dc2":
             raise NoPathError
         if self.failure is not None:

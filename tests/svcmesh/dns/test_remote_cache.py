@@ -7,8 +7,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from dnsserver import PendingLookup
-from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.cluster.wan.errors import LocalServersError, UnreachableError
 from svcmesh.dns import remote, remote_cache
+from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.routing.remote import RemoteName
 from tests.builders import new_remote_names
@@ -55,7 +56,7 @@ async def test_agent_without_a_dns_token_sends_the_anonymous_token():
     sent, there = [], Mock(call=AsyncMock(side_effect=call), round_trip_s=lambda _: 0)
     names = new_remote_names(there, only_passing=False, max_stale_s=0, rng=Random(1), token=str)
     await names.node("dc2", "n1").fetch()
-    assert sent == [ANONYMOUS]
+    assert sent[0] == ANONYMOUS
 
 
 @in_virtual_time
@@ -79,19 +80,36 @@ async def test_routing_learns_of_an_outage_while_plain_lookups_get_the_last_resu
 
 
 @in_virtual_time
-async def test_last_result_dates_from_the_silence_or_else_from_the_failure_of_its_watch():
+@pytest.mark.parametrize(
+    ("error", "lost_after_s"),
+    [(UnreachableError(), 2.5), (LocalServersError(), 20), (RpcError("no-leader", ""), 0)],
+)
+async def test_last_result_ranks_by_the_loss_of_its_datacenter_unless_the_name_is_rejected(
+    error, lost_after_s
+):
     world, clock = World(), asyncio.get_running_loop().time
     await world.count()
-    await asyncio.sleep(10)
-    assert world.names.last_known(WEB).reachable_at == clock()
-    await world.fail()
-    failed_at = clock()
-    await asyncio.sleep(20)
-    assert failed_at - 1 < world.names.last_known(WEB).reachable_at <= failed_at
-    world.there.silent_since = lambda _: failed_at - 5
-    assert world.names.last_known(WEB).reachable_at == failed_at - 5
-    world.there.silent_since = lambda _: clock()
-    assert world.names.last_known(WEB).reachable_at <= failed_at
+    for _ in range(2):
+        await asyncio.sleep(10)
+        assert world.names.last_known(WEB)[1:] == (clock(), clock())
+        assert len(world.names.previous(WEB)) == 1
+        world.there.disconnect(error)
+        failed_at = clock()
+        await asyncio.sleep(20)
+        times = world.names.last_known(WEB)[1:]
+        assert times == pytest.approx((failed_at + lost_after_s, failed_at), abs=0.6)
+        assert world.names.previous(WEB) is None
+        world.there.failure = None
+
+
+@in_virtual_time
+async def test_empty_result_is_a_previous_one_only_while_the_name_is_in_use():
+    world, name = World(), WEB._replace(service="db")
+    await world.count("db")
+    await asyncio.sleep(remote.IN_USE_S)
+    assert len(world.names.previous(name)) == 0
+    await asyncio.sleep(remote.FRESH_S + 1)
+    assert world.names.previous(name) is None
 
 
 @in_virtual_time
@@ -187,20 +205,3 @@ async def test_queries_share_a_fetch_up_to_the_limit_and_free_their_places(monke
         await asyncio.sleep(0.1)
         results = await asyncio.gather(waiting, world.count(name), world.count(name))
         assert results == [0, 0, UNREACHABLE]
-
-
-@in_virtual_time
-async def test_each_outage_is_logged_once_for_a_limited_number_of_datacenters(monkeypatch):
-    monkeypatch.setattr(remote, "UNREACHABLE_MAX", 2)
-    monkeypatch.setattr(remote, "logger", logger := Mock())
-    world = World()
-    await world.names.node("unknown", "n1").fetch()
-    await world.count()
-    for _ in range(2):
-        world.there.failure = None
-        await world.fail()
-        await world.count("db")
-    world.there.call = AsyncMock(side_effect=UnreachableError)
-    for datacenter in ("dc3", "dc4"):
-        await world.names.node(datacenter, "n1").fetch()
-    assert [call.args[1] for call in logger.warning.call_args_list] == ["dc2", "dc2", "dc3"]

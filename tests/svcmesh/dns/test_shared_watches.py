@@ -65,6 +65,9 @@ class Server:
 
     is_silent = is_path_silent
 
+    def is_pinged(self, datacenter: str) -> bool:
+        return True
+
     def silent_since(self, _):
         return None
 
@@ -190,7 +193,7 @@ async def test_permission_that_the_remote_datacenter_revokes_empties_the_name_at
     tokens.update(remaining)
     await asyncio.sleep(0.6)
     assert await count(agent) == await count(server.agent(token=lambda: "a")) == 0
-    await asyncio.sleep(200)
+    await asyncio.sleep(800)  # The agent follows the datacenter for `max_stale_s`.
     assert asyncio.all_tasks() == {asyncio.current_task()}
 
 

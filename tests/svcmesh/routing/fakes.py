@@ -17,6 +17,12 @@ class NoOtherDatacenters:
     def live_service(self, name: RemoteName) -> RemoteLookupFailure:
         return RemoteLookupFailure.UNKNOWN
 
+    def previous(self, _: RemoteName) -> None:
+        return None
+
+    def is_lost(self, _: str) -> bool:
+        return False
+
     def last_known(self, name: RemoteName) -> None:
         return None
 

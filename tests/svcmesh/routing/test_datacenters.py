@@ -87,8 +87,8 @@ async def test_no_lookup_waits_for_an_unreachable_datacenter_and_it_is_retried(
     world.there.failure = UnreachableError()
     world.policy("web", "web.service.dc2=1")
     assert await world.answer() == "SERVFAIL"
+    await asyncio.sleep(3.1)
     world.there.failure, world.there.delay_s = None, 0.5
-    await asyncio.sleep(1.5)
     world.policy("other", "other.service.dc2=1")
     began_at = asyncio.get_running_loop().time()
     assert await world.answer("other") == "SERVFAIL"
@@ -115,3 +115,17 @@ async def test_last_known_instances_lose_their_share_and_serve_only_as_the_last_
     world.there.failure = None
     await asyncio.sleep(3)
     assert (await world.answer(), await world.step()) == (THERE, "targets")
+
+
+@in_world
+async def test_slow_fetch_of_an_idle_name_moves_traffic_only_once_the_datacenter_is_lost(
+    world: World,
+) -> None:
+    world.add(SPARE, name="spare")
+    world.policy("web", Failover=["web.service.dc2", "spare"])
+    await world.answer()
+    await asyncio.sleep(200)
+    world.there.silent, world.there.is_pinged = True, lambda _: False
+    assert await timed_answer(world) == (THERE, 1.0)
+    await asyncio.sleep(2.1)
+    assert await timed_answer(world) == (SPARE, 0.0)

@@ -14,7 +14,6 @@ from svcmesh.routing.evaluation import Unreachable
 from svcmesh.routing.remote import (
     ORDER_FRESH_S,
     ORDER_VALID_S,
-    RETRY_S,
     WAIT_S,
     RemoteLookup,
     RemoteName,
@@ -33,17 +32,24 @@ class Datacenters:
     def __init__(self) -> None:
         self.delay_s, self.result, self.cached = 0.1, POOL, None
         self.names, self.knows_names = ["dc1", "DC2"], True
-        self.fetches = self.listings = 0
+        self.earlier, self.lost, self.watched = None, set(), set()
+        self.listings = 0
         self.targets = RemoteTargets(self, self._places, lambda: self.knows_names, Random(1))
 
     def live_service(self, _: RemoteName) -> object:
         return self.cached or PendingLookup(self._fetch)
 
+    def previous(self, _: RemoteName) -> object:
+        return self.earlier
+
+    def is_lost(self, datacenter: str) -> bool:
+        self.watched.add(datacenter)
+        return datacenter in self.lost
+
     def last_known(self, _: RemoteName) -> None:
         return None
 
     async def _fetch(self) -> object:
-        self.fetches += 1
         return await asyncio.sleep(self.delay_s, self.result)
 
     async def _places(self) -> list[DcPlace]:
@@ -116,37 +122,28 @@ async def test_lookups_beyond_the_limit_do_not_wait(there):
 
 
 @with_datacenters
-async def test_no_lookup_waits_until_a_retry_reaches_the_datacenter(there):
-    there.result = UNREACHABLE
-    assert await there.look_up() == (Unreachable(), 0.1)
-    await asyncio.sleep(3 * RETRY_S)
-    assert there.fetches == 3
-    assert await there.look_up() == (Unreachable(), 0)
-    there.result = POOL
-    await asyncio.sleep(2 * RETRY_S)
-    assert await there.look_up() == (POOL, 0.1)
+async def test_lookup_waits_briefly_for_all_lost_datacenters_together(there):
+    there.delay_s, lookup = 10, RemoteLookup(there.targets)
+    asyncio.get_running_loop().call_later(0.25, there.lost.update, "abc")
+    assert [(await there.look_up("web", name, lookup))[1] for name in "abc"] == [0.4, 0, 0]
 
 
 @with_datacenters
-async def test_any_successful_fetch_ends_an_outage_before_the_next_retry(there):
-    there.cached = UNREACHABLE
-    await there.look_up()
-    there.cached = None
-    assert await there.look_up() == (Unreachable(), 0)
-    await asyncio.sleep(0.2)
-    assert await there.look_up() == (POOL, 0.1)
+async def test_names_in_use_share_a_short_wait_after_an_overdue_fetch_and_are_not_empty(there):
+    there.delay_s, there.earlier, lookup = 10, POOL, RemoteLookup(there.targets)
+    results = [await there.look_up("web", name, lookup) for name in "abc"]
+    assert results == [(Unreachable(), 1), (Unreachable(), 0.3), (Unreachable(), 0)]
 
 
 @with_datacenters
-async def test_number_of_retried_datacenters_is_limited(there):
-    there.cached = UNREACHABLE
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(remote, "DATACENTERS_MAX", 2)
-        for number in range(5):
-            await there.look_up(datacenter=f"made-up-{number}")
-    there.cached = None
-    await asyncio.sleep(1.5 * RETRY_S)
-    assert there.fetches == 2
+async def test_all_datacenters_are_watched_only_once_one_of_the_nearest_is_overdue(there):
+    there.names, lookup = ["dc1", "dc2", "dc3"], RemoteLookup(there.targets)
+    await timed(lookup, lookup.nearest)
+    await there.look_up("a", "dc2", lookup)
+    assert there.watched == {"dc2"}
+    there.delay_s = 10
+    await there.look_up("b", "dc2", lookup)
+    assert there.watched == {"dc2", "dc3"}
 
 
 @with_datacenters
@@ -188,28 +185,8 @@ async def test_lookups_stop_waiting_for_a_slow_order_until_it_is_fast_again(ther
 
 
 @with_datacenters
-async def test_retries_continue_during_an_outage_and_end_with_it(there):
-    there.cached = UNREACHABLE
-    await there.look_up()
-    await asyncio.sleep(2.5 * RETRY_S)
-    there.cached = None
-    await asyncio.sleep(10 * RETRY_S)
-    assert there.fetches == 1
-
-
-@with_datacenters
-async def test_cached_result_does_not_start_an_outage(there):
-    there.cached = RemoteLookupFailure.UNKNOWN
-    await there.look_up()
-    there.cached = None
-    assert await there.look_up() == (POOL, 0.1)
-
-
-@with_datacenters
 async def test_closing_ends_all_tasks_and_the_lookups_that_wait_for_them(there):
-    there.cached = UNREACHABLE
-    await there.look_up(datacenter="dc3")
-    there.cached, there.delay_s = None, 100
+    there.delay_s = 100
     lookups = asyncio.gather(there.look_up(), there.nearest())
     await asyncio.sleep(0.1)
     await there.targets.close()

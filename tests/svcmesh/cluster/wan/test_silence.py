@@ -92,6 +92,7 @@ async def test_path_is_silent_from_the_timeout_of_its_first_unanswered_ping(sign
     path = WanPath(pool := ScriptedPool())
     path.note_ping([REMOTE], 0.3)
     await asyncio.sleep(1)
+    assert await path.is_silent_within(0) is None
     setattr(pool, sign_of_life, lambda *_: 1)
     for is_overdue in False, True:
         path.note_ping([REMOTE], 0.3)
