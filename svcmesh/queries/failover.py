@@ -7,12 +7,11 @@ the first response with instances is used. Such responses are cached for `CACHE_
 queries from many clients cause about one RPC per second. A result is empty only if every datacenter
 has responded.
 
-As in a routing policy, a datacenter is unreachable if it is silent or the request to it fails. It
+As in a routing policy, a datacenter is unreachable if it is lost or the request to it fails. It
 is then still tried in its turn, but does not count toward `NearestN`.
 """
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from typing import Final
 
@@ -22,7 +21,9 @@ from msgspec.structs import replace
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.cluster.wan.distances import OtherDatacenters
 from svcmesh.cluster.wan.errors import NoPathError
+from svcmesh.cluster.wan.outages import PROBE_SERVICE, DatacenterOutages
 from svcmesh.cluster.wan.rpc import Calls
+from svcmesh.cluster.wan.stale_results import RESPONSE_S, SERVFAIL_AFTER_S, stale_after_s
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.tasks import detach
@@ -40,12 +41,14 @@ from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryNotFoundError
 from svcmesh.queries.result_cache import QueryResult, QueryResultCache, QueryUnavailableError
 
-logger = logging.getLogger("agent.queries")
-
 TIMEOUT_S: Final = 3.0
 """Timeout of an RPC to one datacenter, in addition to the time that the network needs."""
 HEDGE_DELAY_S: Final = 0.3
 """How long to wait for a datacenter, beyond its round-trip time, before also querying the next."""
+REMOTE_FAILOVER_S: Final = 2.0
+"""The time allowed for a failover through several datacenters, if another agent performs it."""
+STALE_AFTER_S_MAX: Final = SERVFAIL_AFTER_S - RESPONSE_S
+"""The longest wait before a last result is served."""
 CACHE_TTL_S: Final = 1.0
 """How long a failover result is reused."""
 DATACENTER_ORDER_TTL_S: Final = 5.0
@@ -110,7 +113,13 @@ class QueryFailover:
         self._others = OtherDatacenters()
         self._others_at: float | None = None
         """When `_others` was fetched. None if the list may be incomplete."""
-        self._cache = QueryResultCache(remote.round_trip_s)
+        self._cache = QueryResultCache()
+        probe = QueryRecord(id="", name="", claim=0, service=PROBE_SERVICE)
+        self._outages = DatacenterOutages(
+            remote, ExecuteQuery(pack_query(probe), 1), "prepared queries"
+        )
+        self._due_at: dict[Hashable, float] = {}
+        """When each running failover is overdue, by cache key. Every response postpones that."""
 
     async def execute(
         self, query: QueryRecord, *, limit: int, requester: Requester = CURRENT_REQUEST
@@ -125,22 +134,33 @@ class QueryFailover:
         """
         token = requester.token or TOKEN.get()
         key = (query, limit, token, requester.permissions)
+        began_at = self._loop.time()
 
         async def fetch() -> QueryResult:
             TOKEN.set(token)
             return await self._query_candidates(query, limit, key)
 
+        def overdue_at(last: QueryResult) -> float:
+            direct_at = began_at + stale_after_s(self._remote.round_trip_s(last.datacenter))
+            due_at = max(direct_at, self._due_at.get(key, direct_at))
+            return min(due_at, began_at + STALE_AFTER_S_MAX)
+
         return await self._cache.get(
-            key, fetch, fresh_s=CACHE_TTL_S, stale_s_max=requester.stale_s_max
+            key,
+            fetch,
+            fresh_s=CACHE_TTL_S,
+            stale_s_max=requester.stale_s_max,
+            overdue_at=overdue_at,
         )
 
     def current_candidates(self, query: QueryRecord, places: Sequence[DcPlace]) -> list[str]:
         """Return the `candidates` that `execute` would begin with, given the result of `places`."""
-        return candidates(query, OtherDatacenters.of(places), self._remote.is_silent)
+        return candidates(query, OtherDatacenters.of(places), self._outages.is_lost)
 
     async def close(self) -> None:
         """Cancel all in-flight failovers."""
         await self._cache.close()
+        await self._outages.close()
 
     async def execute_named(
         self,
@@ -166,6 +186,7 @@ class QueryFailover:
         token = requester.token or TOKEN.get()
         request = ExecuteNamedQuery(name, client, limit=0, is_connect=is_connect)
         key = (datacenter, request, token, requester.permissions)
+        began_at = self._loop.time()
 
         async def fetch() -> QueryResult:
             TOKEN.set(token)
@@ -176,7 +197,22 @@ class QueryFailover:
             except SvcmeshError as error:
                 raise _named_query_error(error) from error
 
-        return await self._cache.get(key, fetch, fresh_s=0.0, stale_s_max=requester.stale_s_max)
+        return await self._cache.get(
+            key,
+            fetch,
+            fresh_s=0.0,
+            stale_s_max=requester.stale_s_max,
+            overdue_at=lambda last: began_at + self._named_wait_s(datacenter, last),
+        )
+
+    def _named_wait_s(self, datacenter: str, last: QueryResult) -> float:
+        """Return how long to wait for `datacenter` to execute the query that returned `last`."""
+        path = dict.fromkeys([datacenter, last.datacenter])
+        wait_s = stale_after_s(sum(map(self._remote.round_trip_s, path)))
+        failover_count = last.query.nearest_n + len(last.query.datacenters or ())
+        if max(failover_count, last.failovers) > 1 and not any(map(self._remote.is_silent, path)):
+            wait_s = max(wait_s, REMOTE_FAILOVER_S + RESPONSE_S)
+        return min(wait_s, STALE_AFTER_S_MAX)
 
     async def _call_named(self, datacenter: str, request: ExecuteNamedQuery) -> QueryResult:
         found = await self._remote.call(datacenter, request, timeout_s=TIMEOUT_S)
@@ -199,9 +235,10 @@ class QueryFailover:
         failed: set[str] = set()
         latest: asyncio.Task[QueryResult] | None = None
         answered_by, hedge_after_s, hedge_at = "", 0.0, 0.0
+        is_advancing = True
 
         def next_candidate() -> str | None:
-            found = candidates(query, others, lambda dc: dc in failed or self._remote.is_silent(dc))
+            found = candidates(query, others, lambda dc: dc in failed or self._outages.is_lost(dc))
             return next((name for name in found if name not in asked), None)
 
         try:
@@ -213,9 +250,13 @@ class QueryFailover:
                     work = self._query_datacenter(datacenter, query, limit)
                     latest = self._loop.create_task(work)
                     in_flight[latest] = len(asked), datacenter
-                    hedge_after_s = HEDGE_DELAY_S + self._remote.round_trip_s(datacenter)
-                    # Waiting for a silent one would make the caller take its stale result.
-                    hedge_at = now if self._remote.is_silent(datacenter) else now + hedge_after_s
+                    round_trip_s = self._remote.round_trip_s(datacenter)
+                    hedge_after_s = HEDGE_DELAY_S + round_trip_s
+                    # Waiting for a lost one would make the caller take its stale result.
+                    is_lost = self._outages.is_lost(datacenter)
+                    hedge_at = now if is_lost else now + hedge_after_s
+                    if is_advancing and not is_lost:
+                        self._due_at[key], is_advancing = now + stale_after_s(round_trip_s), False
                     continue
                 # The timeout applies without a next candidate too, because silence can add one.
                 timeout_s = hedge_at - now if now < hedge_at else hedge_after_s
@@ -227,17 +268,15 @@ class QueryFailover:
                     try:
                         outcome = task.result()
                     except SvcmeshError as error:
-                        logger.warning(
-                            "Failed querying for service in datacenter %s: %s", datacenter, error
-                        )
                         problem = f"datacenter {datacenter}: {error}"
                         failed.add(datacenter)
                         continue
                     if outcome.rows:
                         return replace(outcome, failovers=number)
-                    answered_by = datacenter
+                    answered_by, is_advancing = datacenter, True
                     self._cache.discard_from(datacenter, key)
         finally:
+            self._due_at.pop(key, None)
             for task in in_flight:
                 detach(task)
                 task.cancel()
@@ -249,7 +288,8 @@ class QueryFailover:
         self, datacenter: str, query: QueryRecord, limit: int
     ) -> QueryResult:
         request = ExecuteQuery(pack_query(local_part(query)), limit)
-        response = await self._remote.call(datacenter, request, timeout_s=TIMEOUT_S)
+        response = await self._outages.call(datacenter, request, timeout_s=TIMEOUT_S)
+        self._outages.note_response(datacenter)
         return QueryResult(query, datacenter, await collect(unpack_rows_untrusted(response)))
 
     async def _remote_datacenters(self) -> OtherDatacenters:

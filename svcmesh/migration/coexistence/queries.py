@@ -66,6 +66,6 @@ def query_methods(reads: ConsulReads) -> Mapping[str, Method]:
         service = CONNECT + found.service if request.is_connect else found.service
         query = QueryRecord(id="", name=name, claim=0, service=service, dns_ttl=found.ttl)
         rows = await collect(pack_rows(found.rows[:ROWS_MAX]))
-        return NamedQueryResult(pack_query(query), found.datacenter, 0, rows)
+        return NamedQueryResult(pack_query(query), found.datacenter, found.failovers, rows)
 
     return {ExecuteQuery.METHOD: execute, ExecuteNamedQuery.METHOD: execute_named}

@@ -77,6 +77,7 @@ class _Selected(Struct, rename="pascal"):
     nodes: list[_Instance] | None = None
     dns: dict[str, str] = field(name="DNS", default_factory=dict)
     datacenter: str = ""
+    failovers: int = 0
 
 
 class _ServiceId(Struct):
@@ -115,6 +116,7 @@ class Selected(Struct, frozen=True):
     datacenter: str
     ttl: str
     """The DNS TTL as a duration string. Empty means the service's TTL."""
+    failovers: int
 
 
 _INSTANCES: Final = msgspec.json.Decoder(list[_Instance])
@@ -141,7 +143,9 @@ def selected_untrusted(body: bytes) -> Selected:
     """
     found = decode_untrusted(_SELECTED.decode, body, REASON)
     rows = [_instance(instance) for instance in found.nodes or ()]
-    return Selected(found.service, rows, found.datacenter, found.dns.get("TTL", ""))
+    return Selected(
+        found.service, rows, found.datacenter, found.dns.get("TTL", ""), found.failovers
+    )
 
 
 def node_untrusted(body: bytes) -> NodeRow | None:

@@ -14,6 +14,7 @@ from svcmesh.catalog.records import CheckRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.cluster.wan.outages import PROBE_SERVICE
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import TOKEN
@@ -62,6 +63,12 @@ class Datacenters:
     def round_trip_s(self, datacenter: str) -> float:
         return self.round_trips_s.get(datacenter, 0.0)
 
+    def is_pinged(self, datacenter: str) -> bool:
+        return True
+
+    def silent_since(self, datacenter: str) -> None:
+        return None
+
     def is_silent(self, datacenter: str) -> bool:
         return datacenter in self.silent
 
@@ -81,8 +88,9 @@ class Datacenters:
         waits_s: float = 0.0,
     ) -> Any:  # what msgpack carries
         assert not is_write
-        self.calls.append(datacenter)
-        self.tokens.append(TOKEN.get())
+        if PROBE_SERVICE not in repr(body):
+            self.calls.append(datacenter)
+            self.tokens.append(TOKEN.get())
         await asyncio.sleep(self.delays_s.get(datacenter, 0.0))
         if datacenter in self.failures:
             raise self.failures[datacenter]

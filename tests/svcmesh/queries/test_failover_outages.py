@@ -236,6 +236,7 @@ async def test_http_fails_in_an_outage_unless_it_accepts_the_last_result(
             "the origin has the cache"
         )
         await server.close()
+    await world.failover.close()
 
 
 def test_last_result_of_a_remote_query_is_only_for_the_same_token_and_permissions() -> None:
@@ -304,3 +305,49 @@ async def test_second_choice_gets_its_full_time_while_the_first_fails(
     query = query_record("q", datacenters=("dc2", "dc3", "dc4"))
     assert (await world.failover.execute(query, limit=0)).datacenter == expected
     assert loop.time() - began_at < second_asked_s + HEDGE_DELAY_S + 0.05
+
+
+@virtual.in_virtual_time
+@pytest.mark.parametrize(
+    ("round_trip_s", "delay_s", "is_stale", "waited_s"),
+    [(0.32, 0.32, False, 1.92), (0.1, 60, True, 0.7), (0.9, 0.9, True, 3.5)],
+)
+async def test_last_result_is_served_only_if_a_chain_of_datacenters_stalls_or_takes_too_long(
+    round_trip_s, delay_s, is_stale, waited_s
+):
+    world, clock = World(), asyncio.get_running_loop().time
+    world.order = ["dc1", *"abcdef", "dc2"]
+    query = query_record("q", nearest_n=7)
+    await world.failover.execute(query, limit=0, requester=STALE)
+    await asyncio.sleep(60)
+    world.round_trips_s = dict.fromkeys("abcdef", round_trip_s)
+    world.delays_s, began_at = dict.fromkeys("abcdef", delay_s), clock()
+    result = await world.failover.execute(query, limit=0, requester=STALE)
+    assert (result.stale_s is not None, round(clock() - began_at, 2)) == (is_stale, waited_s)
+
+
+@virtual.in_virtual_time
+@pytest.mark.parametrize(
+    ("nearest_n", "silent", "count"), [(2, [], 2), (1, [], 1), (2, ["dc2"], 1)]
+)
+async def test_query_that_another_agent_executes_gets_time_for_its_failover(
+    nearest_n, silent, count
+):
+    world = World()
+    world.agents["dc2"].catalog.put_external("", query_record("q", nearest_n=nearest_n))
+    await world.dns("dc2")
+    add(world.agents["dc2"], "new")
+    world.delays_s["dc2"], world.silent = 1.9, set(silent)
+    assert await world.dns("dc2") == count
+
+
+@virtual.in_virtual_time
+async def test_outage_is_logged_when_it_begins_and_ends(caplog):
+    world = World()
+    caplog.set_level("INFO", "wan.calls")
+    world.fail("dc2")
+    for _ in range(10):
+        await world.dns()
+    world.fail()
+    await world.dns()
+    assert [one.levelname for one in caplog.records] == ["WARNING", "INFO"]
