@@ -5,7 +5,7 @@ must not use that order. It would not look at such a datacenter, and would repor
 has no instance.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from math import inf
 from typing import Annotated, NamedTuple, Self
 
@@ -13,15 +13,9 @@ from msgspec import Meta
 
 from svcmesh.cluster.wan.topology import (
     DATACENTERS_MAX,
-    SERVERS_MAX,
     DcPlace,
-    DcServer,
-    by_datacenter,
-    median_distance_s,
-    with_measured_distances,
 )
-from svcmesh.lib.loop.bounded_dict import BoundedDict
-from svcmesh.net.rpc import Address, AllowedCallers, Rpc
+from svcmesh.net.rpc import AllowedCallers, Rpc
 
 Distances = Annotated[dict[str, Annotated[float, Meta(ge=0)]], Meta(max_length=DATACENTERS_MAX)]
 """Round-trip times in seconds, by datacenter."""
@@ -33,33 +27,6 @@ class ListDistances(Rpc[Distances], frozen=True):
     METHOD = "wan.distances"
     CALLERS = AllowedCallers.ALL
     IS_BARE = True
-
-
-class DatacenterDistances:
-    """A server's distances to the other datacenters. An outage does not change them."""
-
-    def __init__(self, own: str, round_trip_s: Callable[[Address, str], float]) -> None:
-        """`own` is the local datacenter. `round_trip_s` is as in `with_measured_distances`."""
-        self._own, self._round_trip_s = own, round_trip_s
-        self._last_measured_s: BoundedDict[Address, float] = BoundedDict(SERVERS_MAX)
-
-    def measure(self, servers: Iterable[DcServer]) -> list[DcServer]:
-        """Return the WAN pool's servers with the round-trip times of their open connections."""
-        return with_measured_distances(servers, self._own, self._measure_server)
-
-    def of(self, servers: Iterable[DcServer]) -> Distances:
-        """Return the known distances to the other datacenters, given the result of `measure`."""
-        by_name = by_datacenter(with_measured_distances(servers, self._own, self._last_measured))
-        found = {name: median_distance_s(its) for name, its in by_name.items() if name != self._own}
-        return {name: distance_s for name, distance_s in found.items() if distance_s < inf}
-
-    def _measure_server(self, address: Address, datacenter: str) -> float:
-        if measured_s := self._round_trip_s(address, datacenter):
-            self._last_measured_s[address] = measured_s
-        return measured_s
-
-    def _last_measured(self, address: Address, _datacenter: str) -> float:
-        return self._last_measured_s.get(address, 0.0)
 
 
 class UnmeasuredPlace(DcPlace):

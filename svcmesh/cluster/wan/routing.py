@@ -88,7 +88,7 @@ class Router:
         return {name: self.next_hops(name) for name in names if name != self._datacenter}
 
     def distance_s(self, to: ServerAddress) -> float:
-        """Return gossip's estimate of the round-trip time to a server; infinite if it has none."""
+        """Return a server's distance from pings or else from gossip; infinite if it is unknown."""
         if not to.datacenter:
             return 0.0
         server = self._listed.get(to)

@@ -29,6 +29,7 @@ from svcmesh.cluster.wan.errors import (
 )
 from svcmesh.cluster.wan.keepalive import KeepaliveMonitor
 from svcmesh.cluster.wan.messages import NOT_DONE, AwaitSilence, GetLink, Link, Request, from_rpc
+from svcmesh.cluster.wan.ping_times import PingTimes
 from svcmesh.cluster.wan.read_order import Attempt, ReadOrder
 from svcmesh.cluster.wan.routing import Router
 from svcmesh.cluster.wan.server_failures import ServerAddress
@@ -115,6 +116,7 @@ class DatacenterRpc:
         topology: Topology | None,
         detour: "DatacenterRpc | None",
         is_wan_disabled: bool = False,
+        ping_times: PingTimes | None = None,
     ) -> None:
         """Create the client without connecting.
 
@@ -129,6 +131,7 @@ class DatacenterRpc:
             detour: On a server, a client of the other local servers, which may have a path that
                 this one lacks. Only this server's own reads take it, so that none can loop.
             is_wan_disabled: Whether WAN gossip is off, so that all such reads take the detour.
+            ping_times: On a member of the WAN pool, records how long its pings take.
         """
         self._detour, self._is_wan_disabled = detour, is_wan_disabled
         self.counters: Counter[str] = Counter()
@@ -144,7 +147,7 @@ class DatacenterRpc:
             topology=topology,
         )
         self._starting_until = -inf
-        self._keepalive = KeepaliveMonitor(pool, self._router, self.counters)
+        self._keepalive = KeepaliveMonitor(pool, self._router, self.counters, ping_times)
         self.writer: Final = Writer(self._router, self._keepalive, self.counters)
         self._reported: BoundedDict[str, tuple[float, float]] = BoundedDict(DATACENTERS_MAX)
         """On client agents: each datacenter's time of the last query, and round-trip time."""

@@ -3,7 +3,7 @@
 `wan.py` runs the pool itself.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from math import inf
 from typing import Annotated, Final, NamedTuple, Protocol
 
@@ -28,8 +28,6 @@ from svcmesh.net.rpc import AllowedCallers, Rpc
 DATACENTERS_MAX: Final = 4096
 SERVERS_MAX: Final = 4096
 """Per datacenter. A response with more is rejected."""
-PROXY_SHARE: Final = 0.25
-"""A TCP round trip below this share of gossip's estimate is taken to end at a proxy."""
 
 
 class DcServer(Struct, frozen=True):
@@ -150,14 +148,13 @@ def with_measured_distances(
 ) -> list[DcServer]:
     """Set the distance of each server outside the datacenter `own` to its measured round trip.
 
-    `round_trip_s(address, datacenter)` returns 0 if there is no connection to measure. The estimate
+    `round_trip_s(address, datacenter)` returns 0 if the server has never responded. The estimate
     from network coordinates then remains, which takes minutes to become accurate.
     """
 
     def measured(server: DcServer) -> DcServer:
         measured_s = round_trip_s(server.address, server.datacenter)
-        is_proxy = measured_s < PROXY_SHARE * server.distance_s < inf
-        return replace(server, distance_s=measured_s) if measured_s and not is_proxy else server
+        return replace(server, distance_s=measured_s) if measured_s else server
 
     return [server if server.datacenter == own else measured(server) for server in servers]
 
@@ -180,13 +177,30 @@ def median_distance_s(servers: Iterable[DcServer]) -> float:
     return known[len(known) // 2] if known else inf
 
 
-def datacenters_by_distance(servers: Iterable[DcServer], own: str) -> list[str]:
-    """Return datacenter names: `own`, others by median distance, then those with no live server."""
+def datacenter_distances(
+    servers: Iterable[DcServer], own: str, pinged_s: Mapping[str, float]
+) -> dict[str, float]:
+    """Return the known distances to the datacenters other than `own`.
+
+    A datacenter that is not in `pinged_s` gets the median distance of its servers.
+    """
+    found = {
+        name: pinged_s[name] if name in pinged_s else median_distance_s(its)
+        for name, its in by_datacenter(servers).items()
+    }
+    return {name: its_s for name, its_s in found.items() if name != own and its_s < inf}
+
+
+def datacenters_by_distance(
+    servers: Sequence[DcServer], own: str, pinged_s: Mapping[str, float]
+) -> list[str]:
+    """Return datacenter names: `own`, others by distance, then those with no live server."""
+    distances = datacenter_distances(servers, own, pinged_s)
     by_name = {own: [], **by_datacenter(servers)}
 
     def key(name: str) -> tuple[bool, bool, float, str]:
         is_lost = not any(one.is_alive for one in by_name[name])
-        return name != own, is_lost, median_distance_s(by_name[name]), name
+        return name != own, is_lost, distances.get(name, inf), name
 
     return sorted(by_name, key=key)
 

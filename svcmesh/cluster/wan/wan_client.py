@@ -55,6 +55,7 @@ class _NonMember:
     """The base class for agents outside the WAN pool. `why` is the error text for joins."""
 
     pool = None
+    ping_times = None
 
     def __init__(self, datacenter: str, lan: LanPool, why: str) -> None:
         self._datacenter, self._lan, self._why = datacenter, lan, why

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from svcmesh.cluster.wan.distances import DatacenterDistances, ListDistances, OtherDatacenters
-from svcmesh.cluster.wan.topology import DcPlace, DcServer
+from svcmesh.cluster.wan.distances import ListDistances, OtherDatacenters
+from svcmesh.cluster.wan.topology import DcPlace, DcServer, datacenter_distances
 from svcmesh.cluster.wan.wan_client import WanViaServers
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import ErrorCode, RpcError
@@ -18,18 +18,17 @@ def server(datacenter, estimate_s=inf, *, is_alive=True):
     return DcServer(datacenter, "s1", "", (datacenter, 8300), is_alive, True, estimate_s, None)
 
 
-def test_datacenter_keeps_its_measured_distance_without_a_connection():
-    connections = {"dc2": 0.1, "dc3": 0.15}
-    distances = DatacenterDistances("dc1", lambda _, name: connections.get(name, 0.0))
-    distances.measure([server("dc2", 0.2), server("dc3", 0.01)])
-    connections.clear()
+def test_distance_is_that_of_the_pings_or_else_of_the_coordinates():
     servers = [
         server("dc1", 0),
         server("dc2", 0.2, is_alive=False),
         server("dc3", 0.01),
         server("dc4"),
     ]
-    assert distances.of(distances.measure(servers)) == {"dc2": 0.1, "dc3": 0.15}
+    assert datacenter_distances(servers, "dc1", {"dc2": 0.1, "retired": 1}) == {
+        "dc2": 0.1,
+        "dc3": 0.01,
+    }
 
 
 @pytest.mark.parametrize(

@@ -106,11 +106,11 @@ def test_datacenters_are_sorted_by_median_distance_with_local_first_and_lost_las
             "a.lost": 0.001,
         },
     )
-    assert datacenters_by_distance(found, "own") == ["own", "near", "far", "unmeasured", "lost"]
+    assert datacenters_by_distance(found, "own", {}) == ["own", "near", "far", "unmeasured", "lost"]
 
 
 def test_local_datacenter_is_listed_without_any_server() -> None:
-    assert datacenters_by_distance([], "own") == ["own"]
+    assert datacenters_by_distance([], "own", {}) == ["own"]
 
 
 def test_renamed_datacenter_is_listed_only_under_its_new_name() -> None:
@@ -120,7 +120,7 @@ def test_renamed_datacenter_is_listed_only_under_its_new_name() -> None:
         member("n1.new", node_id="1"),
         member("n2.new", node_id="2"),
     )
-    assert datacenters_by_distance(found, "own") == ["own", "new"]
+    assert datacenters_by_distance(found, "own", {}) == ["own", "new"]
 
 
 def test_renamed_server_moves_before_its_old_name_has_failed() -> None:
@@ -129,7 +129,7 @@ def test_renamed_server_moves_before_its_old_name_has_failed() -> None:
         member("n1.new", node_id="1", incarnation=200),
         member("n2.old", node_id="2", incarnation=300),
     )
-    assert datacenters_by_distance(found, "own") == ["own", "new", "old"]
+    assert datacenters_by_distance(found, "own", {}) == ["own", "new", "old"]
     assert [one.name for one in found] == ["n1", "n2"]
 
 
@@ -174,16 +174,16 @@ def test_arbitrary_value_decodes_or_raises_decode_error(value: object) -> None:
         ListPlaces.response_untrusted(value)
 
 
-def test_measured_round_trip_replaces_the_estimate_unless_it_ends_at_a_proxy() -> None:
-    estimates_s = {"s.own": 0.001, "s.young": 0.01, "s.proxied": 0.08, "s.unconnected": 0.05}
-    measured_s = {"own": 0.002, "young": 0.09, "proxied": 0.001, "unconnected": 0.0, "new": 0.03}
+def test_measured_round_trip_replaces_the_estimate_however_short_it_is() -> None:
+    estimates_s = {"s.own": 0.001, "s.young": 0.01, "s.near": 0.08, "s.unconnected": 0.05}
+    measured_s = {"own": 0.002, "young": 0.09, "near": 0.001, "unconnected": 0.0, "new": 0.03}
     known = servers(*(member(f"s.{name}") for name in measured_s), distances=estimates_s)
     found = with_measured_distances(known, "own", lambda _, datacenter: measured_s[datacenter])
-    assert datacenters_by_distance(found, "own") == [
+    assert datacenters_by_distance(found, "own", {}) == [
         "own",
+        "near",
         "new",
         "unconnected",
-        "proxied",
         "young",
     ]
     assert found[0] == known[0]
@@ -208,7 +208,7 @@ def test_failed_and_unmeasured_servers_do_not_change_a_datacenters_rank() -> Non
     )
     known = servers(*members, distances={"a.near": 0.01, "a.far": 0.08})
     found = with_measured_distances(known, "own", lambda *_: 0.0)
-    assert datacenters_by_distance(found, "own") == ["own", "near", "far", "new"]
+    assert datacenters_by_distance(found, "own", {}) == ["own", "near", "far", "new"]
 
 
 async def test_datacenters_that_run_consul_are_listed_last_and_once() -> None:

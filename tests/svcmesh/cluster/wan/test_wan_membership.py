@@ -25,6 +25,7 @@ from svcmesh.cluster.wan import name_guard
 from svcmesh.cluster.wan.blocked_udp import RETEST_S
 from svcmesh.cluster.wan.learning import ListWanPeers, WanPeers
 from svcmesh.cluster.wan.name_guard import RECONNECT_S
+from svcmesh.cluster.wan.server_failures import ServerAddress
 from svcmesh.cluster.wan.summaries.codec import Hello, encode
 from svcmesh.cluster.wan.wan import DISCOVERY_WAIT_S, FLOOD_PAUSE_S, TOPOLOGY_CACHE_S, WanPool
 from svcmesh.cluster.wan.wan_keys import KeyChange
@@ -66,9 +67,7 @@ class Server(LanAgent):
 
     def __init__(self, files=None, **settings):
         super().__init__(files, **settings)
-        self.round_trips_s = {}
         self.calls = Mock(
-            round_trip_s=lambda _, datacenter: self.round_trips_s.get(datacenter, 0.0),
             call=AsyncMock(side_effect=RpcTimeoutError),
         )
         self.wan_state = pool_state(self.disk.data_dir, WAN_FILES)
@@ -135,9 +134,12 @@ async def test_requests_use_only_the_svcmesh_servers_of_one_cluster():
 async def test_distances_are_measured_again_after_a_short_time():
     agent = await Server().start_wan(wan_server("x.dc2"), wan_server("y.dc3"))
     assert agent.wan.datacenters() == ["dc1", "dc2", "dc3"]
-    agent.round_trips_s |= {"dc2": 0.2, "dc3": 0.1}
+    for name, took_s in ("dc2", 0.2), ("dc3", 0.1):
+        to = ServerAddress(agent.wan.servers(name)[0].address, name)
+        agent.wan.ping_times.add(to, took_s, now=0)
     await asyncio.sleep(TOPOLOGY_CACHE_S)
     assert agent.wan.datacenters() == ["dc1", "dc3", "dc2"]
+    assert agent.wan.servers("dc2")[0].distance_s == agent.wan.distances()["dc2"] == 0.2
 
 
 @virtual_time
