@@ -99,7 +99,10 @@ async def test_local_error_leads_to_the_former_peers_only_once_it_has_lasted(
 @virtual_time
 async def test_former_peers_are_not_dialed_after_a_refusal(caplog):
     agent = await restarted_after_signal(CLIENT)
+    await asyncio.sleep(0.1)
+    agent.state.note_change.reset_mock()
     await join(agent, failed(Ending.REPLIED))
+    agent.state.note_change.assert_called()  # The next run must not dial them either.
     await asyncio.sleep(5)
     assert REJOIN_ADVICE not in caplog.text
     agent.gossip.join.return_value = failed(Ending.NO_REPLY)
@@ -122,6 +125,15 @@ async def test_former_peers_are_not_dialed_before_retry_join_has_been_tried():
     agent.gossip.join.side_effect = [failed(Ending.NO_REPLY), failed(Ending.REPLIED)]
     await join(agent, None)
     assert (agent.gossip.join.call_count, agent.gossip.dialed) == (2, {})
+
+
+@virtual_time
+async def test_failed_join_command_does_not_lead_to_the_former_peers():
+    agent = await restarted_after_signal(CLIENT)
+    agent.gossip.join.return_value = failed(Ending.NO_REPLY)
+    with pytest.raises(JoinError):
+        await agent.lan.joiner.join(["typo"])
+    assert not agent.gossip.dialed
 
 
 @virtual_time
