@@ -42,9 +42,11 @@ def prevent_asyncio_cycles() -> None:
     for name in ("connect_accepted_socket", "create_connection", "start_tls"):
         setattr(BaseEventLoop, name, _clearing_frames(getattr(BaseEventLoop, name)))
 
-    # Any: these names are private to asyncio.
-    transport_type: Any = vars(selector_events)["_SelectorSocketTransport"]
-    call_connection_lost = transport_type._call_connection_lost
+    # Any: these names are private to asyncio, so a later Python may lack them.
+    transport_type: Any = getattr(selector_events, "_SelectorSocketTransport", None)
+    call_connection_lost = getattr(transport_type, "_call_connection_lost", None)
+    if call_connection_lost is None:
+        return
 
     def release(transport: Any, error: Exception | None) -> None:  # noqa: ANN401 -- see above
         transport._read_ready_cb = None
