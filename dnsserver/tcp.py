@@ -71,8 +71,9 @@ class TcpListener:
         connections = self._connections
         if len(connections) >= self.limits.tcp_connections_max:
             self.counters.dropped["tcp_limit"] += 1
-            longest = min(connections, key=lambda other: other.idle_since(now))
-            if longest.idle_since(now) >= now:
+            idle = (other for other in connections if not other.is_busy)
+            longest = min(idle, key=lambda other: other.idle_since(now), default=None)
+            if longest is None:
                 return False
             connections.discard(longest)
             longest.abort()
@@ -129,8 +130,9 @@ class TcpConnection(asyncio.BufferedProtocol):
             self._timer.cancel()
         for task in self._pending:
             task.cancel()
-        # Break a reference cycle that Python 3.11 leaves to the garbage collector.
-        self._transport._read_ready_cb = None  # type: ignore[attr-defined] # asyncio internal
+        # Break a reference cycle that Python 3.11's own event loop leaves to the garbage collector.
+        if hasattr(self._transport, "_read_ready_cb"):
+            self._transport._read_ready_cb = None
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the free part of the receive buffer, which is never empty."""
@@ -157,12 +159,14 @@ class TcpConnection(asyncio.BufferedProtocol):
         self._active_at = self._loop.time()
         self._advance()
 
-    def idle_since(self, now: float) -> float:
-        """Return the time of the last activity, or `now` if the connection is busy.
+    @property
+    def is_busy(self) -> bool:
+        """Whether the connection has deferred queries, and the client is reading responses."""
+        return bool(self._pending) and self._is_writable
 
-        It is busy if it has deferred queries and the client is reading responses.
-        """
-        return now if self._pending and self._is_writable else self._active_at
+    def idle_since(self, now: float) -> float:
+        """Return the time of the last activity, or `now` if the connection is busy."""
+        return now if self.is_busy else self._active_at
 
     def is_in_use(self, now: float) -> bool:
         """Return whether the client waits for a response, or is about to send its first query."""

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from gossip.driver.drops import DropLog
-from gossip.driver.sockets import AddressFamily, is_drained, next_refusal
+from gossip.driver.sockets import AddressFamily, enable_icmp_errors, is_drained, next_refusal
 from gossip.types import Address
 from gossip.wire import PacketCodec
 from gossip.wire.limits import DATAGRAM_BYTES_MAX
@@ -46,6 +46,9 @@ class PacketSocket:
         self._buffer = memoryview(bytearray(DATAGRAM_BYTES_MAX))
         self._loop = asyncio.get_running_loop()
         self._is_open = True
+        # uvloop stops reading a socket at its first error. There, only timeouts reveal a crash.
+        if isinstance(self._loop, asyncio.BaseEventLoop):
+            enable_icmp_errors(sock)
         self._loop.add_reader(sock, self._read_batch)
 
     def send(self, to: Address, parts: Sequence[bytes], *, crc: bool) -> None:

@@ -171,7 +171,6 @@ def _bound(address: Address, family: AddressFamily, kind: socket.SocketKind) -> 
             # For UDP, and on Windows, it would let a second process bind the same port silently.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if kind == socket.SOCK_DGRAM:
-            enable_icmp_errors(sock)
             with suppress(OSError):  # best effort: the system limit may be lower
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)

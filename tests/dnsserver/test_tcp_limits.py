@@ -74,6 +74,15 @@ async def test_aborted_connection_gets_no_further_responses():
 
 
 @in_virtual_time
+async def test_idle_connection_is_replaced_even_if_the_clock_has_not_advanced():
+    bench = Harness(ServerLimits(tcp_connections_max=1))
+    await bench.send(framed(WEB))
+    wire = FakeTransport()
+    tcp.TcpConnection(bench.listener).connection_made(wire)
+    assert (bench.wire.ends, wire.ends) == (["aborted"], [])
+
+
+@in_virtual_time
 async def test_lost_and_refused_connections_leave_no_task_or_timer():
     bench = Harness(ServerLimits(tcp_connections_max=1))
     bench.hold_answers()
