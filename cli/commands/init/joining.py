@@ -24,6 +24,7 @@ from svcmesh.net.rpc import (
 )
 from svcmesh.net.tls.client_ca import CLOCK_SKEW
 from svcmesh.net.tls.cluster_ca import certificates_by_pin
+from svcmesh.net.tls.standard import StandardContext
 
 from ...errors import CommandError
 from .progress import NotYetError, keep_trying
@@ -117,7 +118,7 @@ def _verified(ca: bytes, datacenter: str) -> OutgoingTlsPolicy:
 
 
 def _context() -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context = StandardContext(ssl.PROTOCOL_TLS_CLIENT)
     # `RpcPool` checks the names after the handshake, before it sends anything.
     context.check_hostname = False
     return context

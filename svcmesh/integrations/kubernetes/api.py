@@ -30,6 +30,7 @@ from svcmesh.lib.loop.threads import in_thread
 from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.lib.phrases import replace_unprintable
 from svcmesh.lib.text_decoding import decode_text, with_line_feeds
+from svcmesh.net.tls.standard import StandardContext
 
 MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Limit on a page of a list, and on a watch event. etcd stores at most 1.5 MiB for an object."""
@@ -286,7 +287,7 @@ class ApiClient:
             raise ApiError(f"kubernetes.token_file: {self._config.token_file}: expected one token")
         pem, trust = _read_text(self._config.ca_file, "kubernetes.ca_file"), self._trust
         if trust is None or trust[0] != pem:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context = StandardContext(ssl.PROTOCOL_TLS_CLIENT)
             # A cluster's CA may be an intermediate one.
             context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
             try:

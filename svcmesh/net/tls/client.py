@@ -14,6 +14,7 @@ from typing import Any, Final, Self
 
 from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
 from svcmesh.net.tls.host_names import is_valid_for
+from svcmesh.net.tls.standard import StandardContext
 
 SYSTEM_BUNDLES: Final = (
     "/etc/ssl/certs/ca-certificates.crt",
@@ -53,7 +54,7 @@ class _Socket(ssl.SSLSocket):
         _verify_host(self)
 
 
-class ClientContext(ssl.SSLContext):
+class ClientContext(StandardContext):
     """A client context that verifies certificates. It trusts no CA until one is added.
 
     OpenSSL verifies the chain. The host name is verified here, at the end of `do_handshake`,
@@ -69,13 +70,8 @@ class ClientContext(ssl.SSLContext):
 
     def __new__(cls) -> Self:
         """Create the context. `SSLContext` takes its protocol here, not in `__init__`."""
-        kind: Any = cls
-        if not issubclass(kind, ssl.SSLContext):
-            # gevent has replaced the base class since this module was imported. The original's
-            # setters now recurse forever, and aiohttp would not verify with an instance of it.
-            kind = type(cls.__name__, (cls, ssl.SSLContext), {})
-        context: Self = super().__new__(kind, ssl.PROTOCOL_TLS_CLIENT)
-        ssl.SSLContext.check_hostname.__set__(context, False)  # type: ignore[attr-defined]
+        context = super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
+        StandardContext.check_hostname.__set__(context, False)  # type: ignore[attr-defined]
         # Trust a CA even if it is not self-signed. Unlike `ssl.create_default_context` since
         # Python 3.13, do not set VERIFY_X509_STRICT, which rejects many corporate CAs.
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN

@@ -29,6 +29,7 @@ from svcmesh.net.tls.certificate import Certificate
 from svcmesh.net.tls.client import ClientContext
 from svcmesh.net.tls.mesh_ca import explain_rejected
 from svcmesh.net.tls.settings import CheckTls, TlsProfile, TlsSettings
+from svcmesh.net.tls.standard import StandardContext
 from svcmesh.net.tls.trial_handshake import TrialHandshake
 
 logger = logging.getLogger("agent.tls")
@@ -259,7 +260,7 @@ class RpcStatus:
         return any(cert.is_due(now_utc=datetime.now(UTC)) for cert in own)
 
 
-class _ListenerContext(ssl.SSLContext):
+class _ListenerContext(StandardContext):
     """A listener's permanent context, which creates each connection from the current context.
 
     Switching contexts in the SNI callback would be too late: by then, OpenSSL has taken the
@@ -377,7 +378,7 @@ class _Files:
         """Build a client or server context. With `verifies`, the peer needs a valid certificate."""
         tls = self._tls
         is_client = protocol == ssl.PROTOCOL_TLS_CLIENT
-        context = ClientContext() if is_client else ssl.SSLContext(protocol)
+        context = ClientContext() if is_client else StandardContext(protocol)
         context.minimum_version = MINIMUM_VERSIONS[tls.min_version]
         # Server names are checked after the handshake, using `OutgoingTlsPolicy`.
         context.check_hostname = False
