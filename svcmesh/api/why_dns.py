@@ -38,6 +38,7 @@ from svcmesh.routing.reasons import UNREACHED
 from svcmesh.routing.remote import RemoteName
 
 _TYPES: Final = {"": None, "SRV": None, "A": A, "AAAA": AAAA}
+DNS_DISABLED: Final = "DNS is disabled on this agent (ports.dns)"
 
 
 async def why_dns(call: Call) -> Response:
@@ -90,13 +91,23 @@ async def _why_remote_service(call: Call, name: RemoteName) -> Response:
         "StaleSeconds": None,
         "Error": "",
     }
+    if not _may_use_dns_token(call):
+        remote["Error"] = DNS_DISABLED
     # Even the outcome would tell whether a service exists that the token cannot read.
-    if acl_filter.service(call.rest):
+    elif acl_filter.service(call.rest):
         remote |= await _add_remote_service(call.components.dns_remote_services, name, found, type_)
     # The result does not depend on whether the local catalog is complete.
     entries = await collect(_entries(found, acl_filter))
     head = {"Policy": "", "Step": "", "Remote": remote}
     return await json_response(call, Rows(entries, dict, head=head, name="Instances"))
+
+
+def _may_use_dns_token(call: Call) -> bool:
+    """Return whether an explanation may ask other servers with the agent's ACL token for DNS.
+
+    The caller's token may be invalid there, so it must learn no more than DNS would tell anyone.
+    """
+    return call.components.acl_resolver is None or call.components.config.ports.dns > 0
 
 
 async def _add_remote_service(
@@ -164,6 +175,10 @@ async def _add_remote_result(
     Return None if DNS asks no other datacenter.
     """
     components = call.components
+    failure = {"Datacenter": "", "Failovers": 0, "StaleSeconds": None}
+    if not _may_use_dns_token(call):
+        has_local_answer = any(verdict.is_returned for verdict in found.local.values())
+        return None if has_local_answer else {**failure, "Error": DNS_DISABLED}
     try:
         result = await asyncio.create_task(
             components.dns_queries.remote_result(call.rest, datacenter, call.request.remote)
@@ -171,7 +186,7 @@ async def _add_remote_result(
     except QueryNotFoundError:
         raise
     except SvcmeshError as error:
-        return {"Datacenter": "", "Failovers": 0, "StaleSeconds": None, "Error": str(error)}
+        return {**failure, "Error": str(error)}
     if result is None:
         return None
     is_local = result.datacenter.lower() == components.view.datacenter.lower()
