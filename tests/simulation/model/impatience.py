@@ -29,7 +29,7 @@ WRITES = [
     ("PUT", f"kv/{NAME}?dc=dc1", 1),
     ("PUT", "config", {"Kind": "service-defaults", "Name": NAME}),
     # The rest have several steps. Those that would change the cluster, such as a recovery, are in
-    # `scenarios/test_abandoned_writes.py`.
+    # `scenarios/test_whole_writes.py`.
     ("PUT", "agent/service/register", {"Name": NAME, "Check": {"TTL": "9000h"}}),
     ("PUT", f"agent/service/deregister/{NAME}", None),
     ("PUT", f"agent/service/maintenance/{NAME}?enable=true", None),

@@ -1,6 +1,5 @@
-"""A write whose client disconnects is either whole or absent (`lib/loop/write_steps.py`)."""
+"""When a disconnect drops a write, and what a stop does to one. See also `test_whole_writes.py`."""
 
-import asyncio
 from base64 import b64encode
 
 import pytest
@@ -39,22 +38,6 @@ def test_recovery_completes_and_is_not_started_twice(cluster):
     cluster.wait_until(lambda: s1.voters() == ["s1"], within_s=10)
 
 
-def test_import_writes_every_record(cluster, monkeypatch):
-    [s1], [source] = cluster.start("s1"), cluster.start_unrelated("s2")
-    for start in range(0, 640, 64):
-        nodes = [{"Node": f"n{start + one}", "Address": "10.9.9.9"} for one in range(64)]
-        source.put("txn", [{"Node": {"Verb": "set", "Node": node}} for node in nodes])
-    journal = (source.data_dir / "external.journal").read_bytes()
-
-    async def run_slowly(steps):  # Computation takes no simulated time.
-        for _ in steps:
-            await asyncio.sleep(0.1)
-
-    monkeypatch.setattr("svcmesh.store.forwarding.external_records.run_sliced", run_slowly)
-    abandon_after(cluster, 0.5, s1, "PUT", "catalog/import", journal)
-    cluster.wait_until(lambda: len(s1.get("catalog/nodes")) == 641, within_s=10)
-
-
 def test_restore_is_dropped_during_its_upload_and_can_be_repeated(cluster):
     [s1] = cluster.start("s1")
     s1.put("kv/a", 1)
@@ -62,14 +45,18 @@ def test_restore_is_dropped_during_its_upload_and_can_be_repeated(cluster):
     s1.put("kv/a", 2)
     s1.sync_s = SLOW_SYNC_S
     index, request = applied_index(s1), s1.begin("PUT", "snapshot", snapshot)
-    while applied_index(s1) == index:
-        cluster.advance(SLOW_SYNC_S / 10)
+    advance_until(cluster, lambda: applied_index(s1) != index)
     request.cancel()
     cluster.advance(5)
     assert s1.get("kv/a?raw") == 2
     assert "snapshot restore: ended without restoring anything" in str(cluster.log.lines)
     s1.put("snapshot", snapshot)
     assert s1.get("kv/a?raw") == 1
+
+
+def advance_until(cluster, condition):
+    """Wait for `condition` in steps that are much shorter than a write to the slow disk."""
+    assert any(condition() for _ in cluster.during(30, every_s=SLOW_SYNC_S / 20))
 
 
 def applied_index(server):
@@ -88,15 +75,6 @@ def test_restore_that_waits_for_a_leader_is_dropped(cluster):
     assert "snapshot restore: ended without restoring anything" in str(cluster.log.lines)
 
 
-@pytest.mark.parametrize("name", ["s1", "c1"])
-def test_key_change_that_has_reached_the_wan_pool_reaches_the_lan_pool(cluster, name):
-    s1, _, _ = cluster.start("s1 c1 t1", encrypt=OLD)
-    cluster.set_wan_round_trip(0.3)
-    abandon_after(cluster, 0.1, cluster[name], "POST", "operator/keyring", {"Key": NEW})
-    cluster.advance(10)
-    assert [NEW in ring["Keys"] for ring in s1.get("operator/keyring")] == [True, True]
-
-
 def test_key_removal_is_dropped_while_it_only_lists_the_keys(cluster):
     s1, _ = cluster.start("s1 t1", encrypt=OLD)
     s1.post("operator/keyring", {"Key": NEW})
@@ -104,15 +82,6 @@ def test_key_removal_is_dropped_while_it_only_lists_the_keys(cluster):
     abandon_after(cluster, 0.1, s1, "DELETE", "operator/keyring", {"Key": NEW})
     cluster.advance(10)
     assert [NEW in ring["Keys"] for ring in s1.get("operator/keyring")] == [True, True]
-
-
-def test_second_acl_bootstrap_deletes_its_reset_file(cluster):
-    [s1] = cluster.start("s1", acl={"enabled": True})
-    index = s1.put("acl/bootstrap")["CreateIndex"]
-    (reset_file := s1.data_dir / "acl-bootstrap-reset").write_text(str(index))
-    s1.sync_s = SLOW_SYNC_S
-    abandon_after(cluster, SLOW_SYNC_S / 2, s1, "PUT", "acl/bootstrap")
-    cluster.wait_until(lambda: not reset_file.exists(), within_s=10)
 
 
 def test_registration_that_waits_for_the_catalog_is_dropped(cluster):
@@ -146,6 +115,18 @@ def test_write_does_not_wait_for_the_confirmation_of_a_hung_server(cluster, path
 def metric(node, path):
     name = "http.PUT.v1." + path.partition("?")[0].replace("/", ".")
     return [one for one in node.get("agent/metrics")["Samples"] if name in one["Name"]]
+
+
+def test_stop_lets_an_abandoned_write_finish(cluster):
+    [s1] = cluster.start("s1")
+    s1.sync_s = SLOW_SYNC_S / 2
+    # Each registration waits until the previous one is on disk.
+    for port in range(1, 9):
+        abandon_after(
+            cluster, 0.002, s1, "PUT", "agent/service/register", {"Name": "a", "Port": port}
+        )
+    s1.restart()
+    assert s1.get("agent/service/a")["Port"] == 8
 
 
 def test_stop_does_not_wait_long_for_an_abandoned_write(cluster):

@@ -14,7 +14,8 @@ from cli.errors import ApiError
 from svcmesh.acl.join_tokens import JoinRole, agent_accessor
 from svcmesh.agent.enrollment.endpoint import SharedReads
 from svcmesh.agent.enrollment.messages import Grant
-from svcmesh.net.rpc import RpcError
+from svcmesh.lib.loop.write_steps import abandon
+from svcmesh.net.rpc import RpcError, serving
 from svcmesh.net.tls.cluster_ca import create_cluster_ca
 from tests.patience import until
 from tests.svcmesh.agent.enrollment.server import LAN_KEY, MANAGEMENT, WAN_KEY, running_server
@@ -77,6 +78,27 @@ async def test_server_and_datacenter_tokens_yield_the_ca_key(tmp_path: Path) -> 
         for name in ("dc1", "dc2"):
             with pytest.raises(RpcError, match="-datacenter"):
                 await server.join(token, name)
+
+
+async def test_datacenter_that_disconnects_gets_both_its_policy_and_its_token(
+    tmp_path, monkeypatch
+):
+    async def write_and_disconnect(command):
+        result = await write(command)
+        joining.cancel()
+        await until(lambda: abandoned)
+        written.append(command)
+        return result
+
+    written, abandoned = [], []
+    monkeypatch.setattr(serving, "abandon", lambda task: abandoned.append(task) or abandon(task))
+    async with running_server(tmp_path) as server:
+        token, secret = await server.token("datacenter"), new_secret()
+        write = server.agent.parts.store.service.write
+        monkeypatch.setattr(server.agent.parts.store.service, "write", write_and_disconnect)
+        joining = asyncio.create_task(server.join(token, "dc2", secret))
+        await until(lambda: len(written) == 2)
+        assert (await server.http("GET", "/v1/acl/token/self", token=secret))["Policies"]
 
 
 async def test_invalid_join_token_creates_nothing(tmp_path: Path) -> None:
