@@ -82,6 +82,10 @@ class DatacenterOutages:
         # Without a running probe, the return of the local servers would have gone unnoticed.
         return datacenter in self._lost_at or (self._are_local_servers_lost and bool(self._probing))
 
+    def is_probing(self, datacenter: str) -> bool:
+        """Return whether a datacenter has not responded since a request failed or was overdue."""
+        return datacenter in self._probing
+
     def reachable_at(self, datacenter: str) -> float | None:
         """Return when a datacenter was lost, or the current time if it is not lost.
 

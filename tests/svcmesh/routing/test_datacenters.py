@@ -129,3 +129,22 @@ async def test_slow_fetch_of_an_idle_name_moves_traffic_only_once_the_datacenter
     assert await timed_answer(world) == (THERE, 1.0)
     await asyncio.sleep(2.1)
     assert await timed_answer(world) == (SPARE, 0.0)
+
+
+@in_world
+async def test_policy_returns_after_a_probe_although_the_retry_of_its_watch_hangs(
+    world: World,
+) -> None:
+    world.add(SPARE, name="spare")
+    world.policy("web", Failover=["web.service.dc2", "spare"])
+    await world.answer()
+    await asyncio.sleep(1)
+    world.there.is_pinged = lambda _: False
+    world.there.disconnect(UnreachableError())
+    await asyncio.sleep(0.1)
+    world.there.failure, world.there.silent = None, True
+    assert await timed_answer(world) == (SPARE, 0.0)
+    await asyncio.sleep(10)
+    world.there.silent = False
+    await asyncio.sleep(5)
+    assert await world.answer() == THERE
