@@ -41,6 +41,10 @@ SCHEDULES = {
     "established firewall is not taken for a partition": (
         "cluster s1 c1 c2 c3 c4; wait 12; firewall zones; wait 91; lose_servers kill; wait 45"
     ),
+    "datacenters resolve each other through a server that restarted without a quorum": (
+        "cluster s1 s2 s3 t1 init; write external s1 a 1; write service t1 a 2; settle; kill s2; "
+        "kill s3; restart s1; wait 46"
+    ),
 }
 
 
@@ -55,6 +59,15 @@ def test_outage_that_only_warns_violates_an_invariant(cluster, monkeypatch):
     monkeypatch.setattr("svcmesh.diagnostics.outages.classify", lambda *_: Absence.WITHDRAWN)
     schedule = SCHEDULES["service that is lost with its disk is an outage"]
     assert run_schedule(cluster, schedule).keys() == {"outage-is-reported"}
+
+
+@pytest.mark.slow
+def test_restarted_server_without_tokens_violates_the_discovery_invariants(cluster, monkeypatch):
+    monkeypatch.setattr("svcmesh.raft.machine.Raft.handle_commit_hint", lambda *_: [])
+    violations = run_schedule(
+        cluster, "cluster s1 s2 s3 init; kill s2; kill s3; restart s1; wait 20"
+    )
+    assert violations.keys() == {"local-dns", "local-read", "local-write", "local-denial"}
 
 
 @pytest.mark.slow

@@ -13,10 +13,11 @@ A schedule is a line of steps, such as `cluster s1 c1; write key c1 a 1; kill s1
     partitions    The steps and invariants for gradual partitions, zones and lost servers
     reuse         The steps and invariants for duplicate names and reused addresses
     state         What has happened so far, and which results that permits
-    observer      Applies the next four while time passes
+    observer      Applies the next five while time passes
     workload      Clients that run in the background
     impatience    Clients that disconnect during their requests
     probes        The invariants that hold during faults
+    discovery     The invariant that discovery needs no quorum
     convergence   The invariants that hold once the faults have ended
 
 The invariants use only DNS and HTTP. Every exemption from them cites the manual.

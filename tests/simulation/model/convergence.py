@@ -8,6 +8,7 @@ from cryptography import x509
 
 from tests.simulation.kernel.network import network
 from tests.simulation.kernel.scheduler import scheduler
+from tests.simulation.model import discovery
 from tests.simulation.model.records import Storage, UnavailableError, read
 from tests.simulation.model.workload import content
 from tests.simulation.node import ALIVE
@@ -43,7 +44,9 @@ class Inspection:
         if self._is_whole:
             checks += [self._catalog, self._doctor]
         elif any(node.is_server and node.is_stopped for node in self._cluster.nodes):
-            checks = [self._records_without_servers]
+            checks.remove(self._servers)  # Autopilot may have removed the stopped ones.
+            if not all(map(self._state.has_quorum, self._cluster.datacenters)):
+                checks = [self._records_without_servers]
         try:
             for check in checks:
                 for node in self._nodes:
@@ -88,6 +91,7 @@ class Inspection:
 
     def _records_without_servers(self, node):
         """Compare the agents that have found each other, and that give results."""
+        discovery.probe(self._state, node)
         try:
             if len(_alive(node, "agent/members")) == len(self._peers(node)):
                 self._records(node, (Storage.AGENT, Storage.CATALOG))

@@ -88,8 +88,6 @@ class Observer:
         if not node.is_running:
             return
         lookups = state.lookups(node)
-        for lookup in rng.sample(lookups, min(3, len(lookups))):
-            if not probes.probe_dns(state, node, lookup):
-                break
+        probes.probe_lookups(state, node, rng.sample(lookups, min(3, len(lookups))))
         if state.must_serve(node, datacenter := rng.choice(self._cluster.datacenters)):
             probes.probe_write(state, node, datacenter)

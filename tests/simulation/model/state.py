@@ -81,6 +81,8 @@ class State:
         """The former names of renamed agents."""
         self.withdrawn = set()
         """The lookups that the schedule has withdrawn an instance from since they answered."""
+        self.narrow_tokens = {}
+        """With ACLs, the secret of the token that `discovery.py` uses in each datacenter."""
         self.had_wrong_clock = self.had_restore = False
         self.forget_faults()
 
@@ -91,6 +93,10 @@ class State:
         self.cut_off = set()
         """The hosts that could not reach some running agent at some time in this period."""
         self.wiped = set()
+        self.lost_records = set()
+        """The hosts whose saved external records were deleted, damaged or reverted."""
+        self.lost_tokens = set()
+        """The hosts whose disks may have no usable ACL tokens."""
         self.removed = set()
         """The hosts that have left, or that an operator has removed."""
 
@@ -150,5 +156,9 @@ class State:
         return 2 * len(self.faulty.intersection(servers)) < len(servers)
 
     def must_serve(self, node, datacenter):
-        """Return whether no fault excuses an error in a request to `node` for `datacenter`."""
+        """Return whether no fault excuses an error in a request to `node` for `datacenter`.
+
+        This is the rule for requests that need a leader. A server that has had a fault does not
+        count, because the model cannot tell when it votes again. `discovery.py` has a stricter one.
+        """
         return node not in self.faulty and all(map(self.has_quorum, (node.datacenter, datacenter)))

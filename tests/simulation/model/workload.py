@@ -56,6 +56,8 @@ class Watcher:
     def poll(self):
         if self._request and (self._request.is_done() or not self._process.is_alive):
             response, self._request = self._request.wait(0), None
+            # The result may be empty, or need a leader. `discovery.probe` has the reads that must
+            # not fail, and `Inspection` checks that this watcher recovers.
             if response.status in (200, 404):
                 if response.index != self.index:
                     self.result = response.json
