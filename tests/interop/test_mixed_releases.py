@@ -294,6 +294,11 @@ def test_remote_name_empties_and_recovers_through_an_agent_of_another_release(
         for _ in range(2):
             remote.register(Name="db", Port=5432)
             wait_until(lambda: counts() == [1, 1], what=client.output)
+            # Only servers of this code exchange these two changes as differences.
+            remote.register(Name="db", ID="second", Address="10.0.0.2")
+            wait_until(lambda: counts() == [2, 2], what=client.output)
+            remote.http("/v1/agent/service/deregister/second", method="PUT")
+            wait_until(lambda: counts() == [1, 1], what=client.output)
             remote.http("/v1/agent/service/deregister/db", method="PUT")
             wait_until(lambda: counts() == [0, 0], what=client.output)
         for agent in s1, client, remote:
