@@ -10,7 +10,8 @@ from typing import Any
 from bench.lib.two_datacenters import Agent, TwoDataCenters, until
 
 PAIRS = 12
-INSTANCES, CHANGES, LOOKUPS = 300, 10, 5
+INSTANCES, CHANGES, LOOKUPS = 300, 40, 5
+CHANGE_BYTES_MAX = 1000
 FAILOVER_S_MAX = 60.0
 
 
@@ -48,21 +49,31 @@ def measure_overlap(dcs: TwoDataCenters) -> dict[str, Any]:
 
 
 def measure_traffic(dcs: TwoDataCenters) -> dict[str, Any]:
-    """Count the link's bytes, including gossip, for changes and lookups of a large service."""
+    """Count the link's bytes for changes and lookups of a large service.
+
+    Gossip, pings and this program's own registrations cross the link too. The bytes for the same
+    change to an unwatched service are therefore subtracted.
+    """
     local, remote = dcs.dcs
     register = partial(register_external, remote.servers[0], "large")
     with ThreadPoolExecutor(16) as workers:
         list(workers.map(register, range(INSTANCES)))
 
+    def bytes_during_change(service: str, number: int) -> int:
+        before = dcs.link_bytes()
+        register_external(remote.servers[0], service, number)
+        time.sleep(0.1 + dcs.rtt_s)
+        return dcs.link_bytes() - before
+
     def bytes_per_change(agents: list[Agent], first_number: int) -> int:
         for agent in agents:
             look_up_s(agent, "large")
         time.sleep(1.0)
-        before = dcs.link_bytes()
-        for number in range(first_number, first_number + CHANGES):
-            register(number)
-            time.sleep(0.2 + dcs.rtt_s)
-        return (dcs.link_bytes() - before) // CHANGES
+        extra_bytes = [
+            bytes_during_change("large", number) - bytes_during_change("other", number)
+            for number in range(first_number, first_number + CHANGES)
+        ]
+        return sum(extra_bytes) // CHANGES
 
     with_one = bytes_per_change(local.clients[:1], INSTANCES)
     with_all = bytes_per_change(local.agents, INSTANCES + CHANGES)
@@ -72,7 +83,7 @@ def measure_traffic(dcs: TwoDataCenters) -> dict[str, Any]:
     return {
         "bytes_per_change": {"1 agent": with_one, f"{len(local.agents)} agents": with_all},
         "bytes_per_repeated_lookup": (dcs.link_bytes() - before) // LOOKUPS,
-        "is_good": with_all <= 3.5 * with_one,
+        "is_good": max(with_one, with_all / len(local.servers)) < CHANGE_BYTES_MAX,
     }
 
 

@@ -14,8 +14,8 @@ The parts and their expected results:
   restarted one at a time. Concurrent writes each create a key, which must exist exactly once if the
   write succeeded, not at all if it failed, and at most once if the outcome is unknown.
 - `overlap`: a lookup that starts while another is in flight takes at most 1.2 round trips.
-- `traffic`: a change of a service with 300 instances costs at most 3.5 times as many bytes on the
-  link if all agents use the service as if one does.
+- `traffic`: a change of a service with 300 instances costs less than 1 kB on the link for each
+  server that watches it, however many agents use the service.
 - `silence`: within 4 s after the link is cut, a prepared query and a routing policy that used dc2
   return a third datacenter. Run this part last.
 
