@@ -142,8 +142,8 @@ async def test_current_result_is_kept_only_while_it_is_watched(is_watched):
     watcher = Watcher(source := Source())
     await watcher.fetch()
     for _ in range(2):
-        await (watcher.fetch(30) if is_watched else asyncio.sleep(30))
-    await asyncio.sleep(1)
+        await (watcher.fetch(25) if is_watched else asyncio.sleep(25))
+    await asyncio.sleep(11)
     source.add("c1")
     assert (await watcher.fetch(), watcher.got_difference) == ("a1 a2 b1 c1", is_watched)
 
