@@ -14,6 +14,7 @@ import click
 from tests.simulation.cluster import Cluster
 from tests.simulation.comparison.command import compare
 from tests.simulation.failover import schedules as failover_schedules
+from tests.simulation.failover import sites
 from tests.simulation.isolation import TEST_CPU_S_MAX, run_forked
 from tests.simulation.kernel.network import network
 from tests.simulation.kernel.scheduler import scheduler
@@ -25,6 +26,8 @@ from tests.simulation.week import schedules as week_schedules
 
 THREE_DATACENTERS_EVERY = 12
 """One in this many seeds checks failover among three datacenters."""
+MANY_DATACENTERS_EVERY = 24
+"""One in this many seeds checks failover among seven to ten datacenters."""
 
 WEEK = click.option(
     "--week",
@@ -55,6 +58,8 @@ def _run_schedule(cluster, schedule):
         return ordering_schedules.run_schedule(cluster, schedule)
     if schedule.startswith("datacenters "):
         return failover_schedules.run_schedule(cluster, schedule)
+    if schedule.startswith("sites "):
+        return sites.run_schedule(cluster, schedule)
     if not schedule.startswith("week "):
         return run_schedule(cluster, schedule)
     promtool = shutil.which("promtool")
@@ -69,6 +74,8 @@ def _random_schedule(seed, week, ordering):
         return week_schedules.random_schedule(seed, week)
     if seed % THREE_DATACENTERS_EVERY == 5:
         return failover_schedules.random_schedule(seed)
+    if seed % MANY_DATACENTERS_EVERY == 23:
+        return sites.random_schedule(seed)
     return schedules.random_schedule(seed)
 
 

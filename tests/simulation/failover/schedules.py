@@ -35,7 +35,10 @@ def random_schedule(seed):
 
 def run_schedule(cluster, schedule):
     """Run a schedule up to the first step that violates an invariant. Return the violations."""
-    steps = Steps(cluster)
+    return run_steps(Steps(cluster), cluster, schedule)
+
+
+def run_steps(steps, cluster, schedule):
     for line in split_steps(schedule):
         run_step(steps, cluster, *line)
         if cluster.log.tracebacks:
