@@ -119,20 +119,26 @@ def health_json(row: ServiceRow) -> Json:
 
 def selected_json(row: ServiceRow) -> Json:
     """Render an instance for a prepared query. As in Consul, absent tags and checks are null."""
-    no_tags = () if "tags" in (row.record.given_empty or ()) else None
     return {
         "Node": node_json(row.node),
-        "Service": {**node_service_json(row), "Tags": row.record.tags or no_tags},
-        "Checks": [
-            {
-                **check_json(check),
-                "ServiceTags": check.record.service_tags
-                or (no_tags if check.record.service_id else None),
-            }
-            for check in row.all_checks()
-        ]
-        or None,
+        "Service": stored_service_json(row),
+        "Checks": [*map(stored_check_json, row.all_checks())] or None,
     }
+
+
+def stored_service_json(row: ServiceRow) -> Json:
+    """Like `node_service_json`, but with null for tags that the registration omitted."""
+    return {**node_service_json(row), "Tags": row.record.tags or _empty_tags(row)}
+
+
+def stored_check_json(row: CheckRow) -> Json:
+    """Like `check_json`, but with null for tags that the service's registration omitted."""
+    tags = row.record.service_tags or _empty_tags(row.node.services.get(row.record.service_id))
+    return {**check_json(row), "ServiceTags": tags}
+
+
+def _empty_tags(row: ServiceRow | None) -> tuple[()] | None:
+    return () if row is not None and "tags" in (row.record.given_empty or ()) else None
 
 
 def local_check_json(node: str, record: CheckRecord) -> Json:

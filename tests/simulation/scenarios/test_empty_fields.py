@@ -7,7 +7,8 @@ import pytest
 def test_empty_field_stays_empty_and_omitted_field_stays_null(cluster, fields):
     [s1] = cluster.start("s1", services=[{"ID": "file", "Name": "web", **fields}])
     [c1] = cluster.start("c1")
-    c1.register("web", 80, **fields)
+    c1.register("web", 80, Check={"TTL": "1h"}, **fields)
+    c1.put("agent/check/pass/service:web")
     external = {"Node": "db", "Address": "10.9.9.9", "Service": {"Service": "web", **fields}}
     s1.put("catalog/register", external)
     s1.post("query", {"Name": "web", "Service": {"Service": "web"}})
@@ -21,3 +22,11 @@ def test_empty_field_stays_empty_and_omitted_field_stays_null(cluster, fields):
     c1.restart()
     cluster.advance(5)
     assert listed() == expected
+    service, check = s1.put(
+        "txn",
+        [
+            {"Service": {"Verb": "get", "Node": "c1", "Service": {"ID": "web"}}},
+            {"Check": {"Verb": "get", "Check": {"Node": "c1", "CheckID": "service:web"}}},
+        ],
+    )["Results"]
+    assert service["Service"]["Tags"] == check["Check"]["ServiceTags"] == fields.get("Tags")
