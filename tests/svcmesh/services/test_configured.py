@@ -173,13 +173,28 @@ async def test_check_that_a_reload_removes_is_never_a_failure(host, monkeypatch)
 
 
 @in_virtual_time
-async def test_reload_gives_registered_checks_the_new_name_and_tags_but_no_new_ttl(host):
+async def test_edited_node_check_follows_the_new_services_that_it_may_refer_to(host, monkeypatch):
+    async def observe(steps):
+        seen.extend(([*host.services], host.checks["c"].notes) for _ in steps)
+
+    seen = []
+    monkeypatch.setattr(local_module, "run_sliced", observe)
+    await host.start([], [ttl("c")]).reconfigure([defined("db")], [replace(ttl("c"), notes="new")])
+    assert seen == [(["db"], ""), (["db"], "new")]
+
+
+@pytest.mark.parametrize("in_file", [True, False])
+@in_virtual_time
+async def test_reload_gives_registered_checks_the_new_name_and_tags_but_no_new_ttl(host, in_file):
     local = host.start([defined("web")])
     await local.register_check(ttl("c", "web"))
     await local.report("c", PASSING, "")
     await local.set_maintenance("web", "repair")
     await sleep(40)
-    await local.reconfigure([defined("shop", ID="web", Tags=["v2"])])
+    renamed = defined("shop", ID="web", Tags=["v2"])
+    if not in_file:
+        await local.register_service(renamed)
+    await local.reconfigure([renamed] if in_file else [])
     records = [*host.checks.values(), *map(local.running.check_record, host.checks)]
     assert [(one.service_name, one.service_tags) for one in records] == [("shop", ("v2",))] * 4
     assert host.statuses["c"] == PASSING
