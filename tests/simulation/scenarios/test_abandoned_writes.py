@@ -1,4 +1,4 @@
-"""When a disconnect drops a write, and what a stop does to one. See also `test_whole_writes.py`."""
+"""Abandoned writes that are dropped, or whose agent stops. See also `test_whole_writes.py`."""
 
 from base64 import b64encode
 

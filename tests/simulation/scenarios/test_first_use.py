@@ -1,4 +1,4 @@
-"""What the servers create on first use needs no more than the caller's usual permission."""
+"""A server's own writes, such as creating the CA, need no extra permission from the caller."""
 
 from uuid import uuid4
 

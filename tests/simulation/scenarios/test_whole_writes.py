@@ -307,7 +307,7 @@ def deletion_of_an_auth_method_with_a_namesake_in_the_primary(cluster, _):
 
 
 FIRST_STEP_S = SLOW_SYNC_S / 4
-"""By then, each write has begun, and is waiting for a disk or a peer."""
+"""After this delay, each write has begun, and is waiting for a disk or a peer."""
 
 
 @pytest.mark.parametrize("name", WRITES)
