@@ -205,3 +205,24 @@ async def test_queries_share_a_fetch_up_to_the_limit_and_free_their_places(monke
         await asyncio.sleep(0.1)
         results = await asyncio.gather(waiting, world.count(name), world.count(name))
         assert results == [0, 0, UNREACHABLE]
+
+
+@in_virtual_time
+async def test_name_that_is_accepted_again_dates_from_the_silence_of_its_datacenter():
+    world, clock = World(), asyncio.get_running_loop().time
+    await world.count()
+    await asyncio.sleep(1)
+    world.there.disconnect(RpcError("no-leader", ""))
+    await asyncio.sleep(1)
+    world.there.failure = None
+    await asyncio.sleep(20)
+    world.there.is_silent, world.there.silent_since = lambda _: True, lambda _: clock() - 5
+    assert world.names.last_known(WEB)[1:] == (clock() - 5, clock() - 5)
+
+
+@in_virtual_time
+async def test_plain_lookup_does_not_wait_while_its_watch_is_retried():
+    world = World()
+    await world.count()
+    await world.fail()
+    assert len(world.names.service("dc2", "web", None)) == 1

@@ -351,3 +351,12 @@ async def test_outage_is_logged_when_it_begins_and_ends(caplog):
     world.fail()
     await world.dns()
     assert [one.levelname for one in caplog.records] == ["WARNING", "INFO"]
+
+
+@virtual.in_virtual_time
+async def test_last_result_of_a_very_distant_query_is_served_before_a_resolver_gives_up():
+    world = World()
+    world.agents["dc2"].catalog.put_external("", query_record("q"))
+    await world.dns("dc2")
+    world.delays_s["dc2"], world.round_trips_s["dc2"] = 60, 3
+    assert await world.dns("dc2") == 1

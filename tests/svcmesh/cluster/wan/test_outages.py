@@ -167,3 +167,14 @@ def test_read_tells_lost_local_servers_from_a_lost_datacenter(dead, error):
         assert caught.type is error
 
     run(scenario)
+
+
+@in_virtual_time
+async def test_any_response_ends_an_outage_of_the_local_servers_for_all_datacenters(caplog):
+    caplog.set_level("INFO")
+    remote = Remote(LocalServersError())
+    await remote.look_up(then_s=0.1)
+    remote.error = None
+    await remote.look_up("dc3")
+    assert not remote.outages.is_failing("dc2")
+    assert [one.levelname for one in caplog.records] == ["WARNING", "INFO"]
