@@ -24,7 +24,7 @@ IN_USE_AFTER_S = 2
 
 
 class Expectation:
-    """What one agent may answer for one name.
+    """The answers that one agent may give for one name.
 
     `contacts` has the `Contact` of each datacenter by number, in the name's order of preference.
     """
@@ -61,7 +61,7 @@ class Expectation:
         for number, times in losses.items():
             if newest_result_at - max(times) <= TOGETHER_S + MARGIN_S:
                 allowed.add(number)
-            # The same outages must be judged alike, however late the agent notices them.
+            # Datacenters with the same outages are lost together, however late that is noticed.
             latest_at = max((max(one) for one in losses.values() if one != times), default=-inf)
             if number in self.returned and latest_at - min(times) < TOGETHER_S - MARGIN_S:
                 break

@@ -59,13 +59,13 @@ class SiteSteps:
         self._cluster, self.violations = cluster, {}
         self._lookups = TimedLookups()
         self._contacts = {}
-        """By the number of each remote site, nearest first."""
+        """The `Contact` of each remote site by number, nearest first."""
         self._cut = {}
         """The sites that the faults `link` and `uplink` have cut off from dc1."""
         self._stopped = set()
         """The servers of dc1 that are down, or are stopping."""
         self._expectations = {}
-        """By agent and name. An agent that restarts forgets its last results, and is removed."""
+        """One for each agent and name, until that agent stops and so forgets its last results."""
         self._changed_at = self._used_since = 0.0
 
     def sites(self, server_count, *round_trips_s):
