@@ -130,6 +130,16 @@ def test_ack_through_a_hub_stops_the_test_and_other_members_are_not_asked(relay,
     assert bool(of_type(ReachChanged, bench.effects)) == is_cut_off
 
 
+@pytest.mark.parametrize("is_new", [True, False])
+def test_only_a_new_process_uses_a_neighbor_as_a_relay(is_new):
+    bench = CutOffBench(20, near=1)
+    if is_new:
+        forget_history(bench)
+    assert bench.results()
+    relays = {to for to, request in addressed(IndirectPing, bench.effects) if not request.nack}
+    assert relays == ({address(1)} if is_new else set())
+
+
 def test_silent_hub_is_pinged_every_second():
     bench = CutOffBench(40)
     bench.context.topology.is_hub_name = name(1).__eq__

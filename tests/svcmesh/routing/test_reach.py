@@ -119,6 +119,11 @@ def test_policy_fails_over_neither_from_nor_to_a_suspected_neighbor(suspects, in
     assert decide(suspects, SPARES, Source(instances)).step == "targets"
 
 
+def test_remaining_targets_of_a_split_count_together_for_min_healthy(suspects):
+    source = Source({"web": "w", "old": "a", "new": "b", "spare": "cc"})
+    assert decide(suspects, split("web", "old", "new") | TWO, source).step == "targets"
+
+
 def test_silent_target_is_kept_if_omitting_is_disabled(suspects):
     suspects.configure(is_omitting=False)
     assert decide(suspects, SPARES, Source({"web": "w", "spare": "a"})).step == "targets"
