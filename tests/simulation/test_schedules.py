@@ -45,9 +45,8 @@ SCHEDULES = {
         "cluster s1 s2 s3 t1 init; write external s1 a 1; write service t1 a 2; settle; kill s2; "
         "kill s3; restart s1; wait 46"
     ),
-    "unanswered request does not delay the sync of a client that was alone": (
-        "cluster s1 c1 c2 c3 c4; write all c1 a 1; settle; firewall zones reject; wait 91; "
-        "lose_servers stop; wait 19; kill c3; wait 45; start_servers; wait 3"
+    "corrected clock is not compared with old samples from beyond a firewall": (
+        "cluster s1 c1 c2 c3; clock c3 90000; wait 19; firewall hub; wait 19; check"
     ),
 }
 

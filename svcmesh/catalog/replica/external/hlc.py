@@ -8,6 +8,8 @@ wrong time would otherwise stop all agents' timestamps from measuring time, long
 correction. Such a timestamp affects only the writes that replace its record (`store.py`).
 """
 
+from collections.abc import Iterable
+
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 COUNTER_BITS = 16
@@ -56,6 +58,11 @@ class PeerClocks:
 
     def forget(self, peer: str) -> None:
         self._drift_ms.pop(peer, None)
+
+    def keep_only(self, peers: Iterable[str]) -> None:
+        """Discard the samples of all other peers."""
+        for peer in set(self._drift_ms).difference(peers):
+            self.forget(peer)
 
     @property
     def drift_s(self) -> float:
