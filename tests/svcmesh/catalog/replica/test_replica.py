@@ -356,6 +356,22 @@ def test_isolated_agent_compares_immediately_with_a_peer_that_resumes_contact():
     assert agent.recipients(Compare) == list("abc")
 
 
+def test_request_from_the_isolation_does_not_delay_the_sync_with_a_returned_peer():
+    agent = Agent("a")
+    agent.replies.clear()
+    agent.run(11)
+    assert agent.replica.is_isolated
+    asked_count = len(agent.recipients(Compare))
+    for _ in range(1000):
+        agent.run(0.05)
+        if len(agent.recipients(Compare)) > asked_count:
+            break
+    for peer in "bc":  # The request to "b" does delay the next one.
+        agent.join(peer)
+        agent.run(SOON_S)
+    assert set(agent.recipients(Compare)) == {"a", "b"}
+
+
 def pauses_s(agent):
     times = [at for at, _, message in agent.sent if isinstance(message, Compare)]
     return [later - earlier for earlier, later in pairwise(times)]
