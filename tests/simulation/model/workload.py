@@ -34,9 +34,13 @@ def outcome_of(response):
 
 
 def content(value):
-    """Return JSON data without indexes, check output and order, which wake no blocking query."""
+    """Return JSON data without indexes, check output and order, which wake no blocking query.
+
+    A prepared query's token is omitted too: without a server, a client shows only its accessor ID.
+    """
     if isinstance(value, dict):
-        return {k: content(v) for k, v in value.items() if "Index" not in k and k != "Output"}
+        omitted = ("Output", "Token")
+        return {k: content(v) for k, v in value.items() if "Index" not in k and k not in omitted}
     return sorted(map(content, value), key=str) if isinstance(value, list) else value
 
 
