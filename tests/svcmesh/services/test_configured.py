@@ -9,6 +9,7 @@ from svcmesh.errors import (
     ConfigError,
 )
 from svcmesh.services import local as local_module
+from svcmesh.services.definitions.checks import Alias
 from svcmesh.services.persistence import load_creations
 from svcmesh.services.probes.script import ScriptProbe
 from tests.svcmesh.services.checks.tables import CRITICAL, PASSING, check
@@ -119,6 +120,7 @@ async def test_reload_pauses_after_each_change_and_swaps_an_instance_in_one(host
         (ttl("c", "web"), "web", [replace(ttl("c"), status=PASSING), ttl("d", "web")]),
         (ttl("c"), "web", [ttl("c", "web")]),
         (ttl("c"), "db web", [ttl("renamed")]),
+        (ttl("c", "web"), "db web", [ttl("c", "web"), check("alias", Alias("web"))]),
     ],
 )
 @in_virtual_time
@@ -134,6 +136,19 @@ async def test_instance_that_ends_up_critical_passes_at_no_step_of_a_reload(
     local = host.start([defined("web")], [old])
     await local.reconfigure(map(defined, names.split()), new)
     assert owners(host) == {one.id: one.service_id for one in new}
+
+
+@in_virtual_time
+async def test_node_alias_of_a_new_service_fails_at_no_step_of_a_reload(host, monkeypatch):
+    async def observe(steps):
+        for _ in steps:
+            await sleep(0.01)
+            assert CRITICAL not in host.statuses.values()
+
+    monkeypatch.setattr(local_module, "run_sliced", observe)
+    local = host.start([defined("web")])
+    await local.reconfigure([defined("web"), defined("vpn")], [check("alias", Alias("vpn"))])
+    assert host.statuses == {"alias": PASSING}
 
 
 @pytest.mark.parametrize(
