@@ -81,7 +81,7 @@ def registrations(
         yield {
             "ID": service_id,
             "Name": name,
-            "Tags": tags,
+            "Tags": tags or None,
             "Address": port.address,
             "Port": port.number,
             "Checks": [*_checks(check, container, service_id)],

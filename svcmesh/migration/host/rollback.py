@@ -12,7 +12,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.records import HealthStatus, ServiceRecord
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.migration.host.consul_dir import ConsulState
 from svcmesh.services.checks.maintenance import retained_for
@@ -54,7 +54,7 @@ def changes_since(
     services = {service.id: service for service in local.services}
     attached = (check for check in local.checks if not retained_for(check))
     checks = {check.id: _as_last_seen(check, states.get(check.id)) for check in attached}
-    old_services = {service.id: service.record for service in consul.services}
+    old_services = {service.id: _comparable(service) for service in consul.services}
     old_checks = {check.id: check for check in consul.checks}
     removed = old_services.keys() - services.keys()
     sidecars = {service.id for service in consul.services if service.is_sidecar}
@@ -83,7 +83,7 @@ def changes_since(
     changed = {
         service.id: service
         for service in local.services
-        if service.record != old_services.get(service.id)
+        if _comparable(service) != old_services.get(service.id)
     }
     for service_id, service in changed.items():
         if service.is_sidecar and service_id.removesuffix(SIDECAR) in changed:
@@ -147,6 +147,11 @@ def maintenance_warnings(checks: Iterable[CheckDefinition]) -> Iterator[str]:
             f"Consul will not end the maintenance of {subject} at {end:%Y-%m-%d %H:%M} UTC. "
             f"To end it, run: {command}"
         )
+
+
+def _comparable(service: ServiceDefinition) -> ServiceRecord:
+    """Return a service's record without `given_empty`, which releases before 1.10.0 dropped."""
+    return replace(service.record, given_empty=None)
 
 
 def _as_last_seen(check: CheckDefinition, state: LastState | None) -> CheckDefinition:

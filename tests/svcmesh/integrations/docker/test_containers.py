@@ -30,7 +30,7 @@ def test_service_name_defaults_to_the_image_name() -> None:
     (found,) = services(container("db"))
     assert found["ID"] == "host1:db:6379"
     assert (found["Name"], found["Address"], found["Port"]) == ("redis", "10.0.0.5", 32768)
-    assert (found["Tags"], found["Checks"]) == ([], [])
+    assert (found["Tags"], found["Checks"]) == (None, [])
 
 
 def test_labels_override_variables_and_port_settings_override_both() -> None:

@@ -26,6 +26,15 @@ def test_no_requests_if_nothing_changed(consul: ConsulState) -> None:
     assert changes(consul, PersistedState(consul.services, consul.checks)) == []
 
 
+def test_empty_tags_and_meta_that_an_earlier_release_dropped_are_not_a_change() -> None:
+    given, dropped = (
+        parse_service_definition({"Name": "web"} | fields, where="", strict=True)
+        for fields in ({"Tags": [], "Meta": {}}, {})
+    )
+    for saved in given, dropped:
+        assert changes(ConsulState("", (given,)), PersistedState((saved,), ())) == []
+
+
 def test_removed_service_needs_no_separate_check_deregistration(consul: ConsulState) -> None:
     node = [one for one in consul.checks if not one.service_id]
     assert changes(consul, PersistedState((), node)) == [
