@@ -263,6 +263,26 @@ class Raft:
             self._commit(hint.index)
         return self._drain_effects()
 
+    def disputes_commit(self, message: Message, header: ClusterHeader | None) -> bool:
+        """Return True if `message` is from a leader that may lack the last committed entry.
+
+        A leader can lack it if a quorum was restored from older file backups.
+        """
+        if isinstance(message, AppendRequest):
+            index, term = message.prev_index, message.prev_term
+        elif isinstance(message, ReadReply) and message.index:
+            index, term = message.index, message.term
+        else:
+            return False
+        log = self.log
+        if message.term < self._term or not accepts_header(log.cluster_meta, header):
+            return False
+        return index < log.commit or (index == log.commit and term != log.term(index))
+
+    def withdraw_commit_hint(self) -> None:
+        """Lower the commit index to the snapshot's. The caller must restore that snapshot."""
+        self.log.commit = self.log.snapshot.index
+
     def propose(
         self, commands: Sequence[bytes], *, now: float
     ) -> tuple[LogIndex | NotLeader | Busy, list[Effect]]:

@@ -2,10 +2,12 @@
 
 import asyncio
 import errno
+import shutil
 from uuid import uuid4
 
 import pytest
 
+from svcmesh.store.log.snapshots import SnapshotMaker
 from svcmesh.store.server.applying import Applier
 from tests.simulation.clients import SERVFAIL
 
@@ -182,3 +184,43 @@ def test_partly_applied_log_does_not_revive_former_permissions(cluster, monkeypa
             sent.append(s1.begin("GET", "catalog/service/web", token=secret))
 
     assert [{one.wait().status for one in sent} for sent in requests.values()] == [{200}, {500}]
+
+
+@pytest.mark.parametrize(("has_snapshot", "new_writes"), [(False, 0), (True, 8)])
+def test_server_adopts_the_log_of_a_quorum_that_was_restored_from_older_file_backups(
+    cluster, monkeypatch, has_snapshot, new_writes
+):
+    def set_snapshots_due(nodes):
+        paths = [node.data_dir / "raft" for node in nodes]
+        is_due = property(lambda self: self._disk._directory in paths)
+        monkeypatch.setattr(SnapshotMaker, "is_due", is_due)
+
+    s1, s2, s3 = start(cluster)
+    set_snapshots_due([s1] if has_snapshot else [])
+    s1.put("kv/kept", 1)
+    cluster.advance(1)
+    set_snapshots_due([])
+    for one in (s2, s3):
+        shutil.copytree(one.data_dir / "raft", one.data_dir / "backup")
+    s1.put("kv/lost", 1)
+    lost = s1.put("acl/token", APP)
+    cluster.advance(1)
+
+    set_snapshots_due([s1])
+    restart_alone(cluster, s1)
+    assert register(s1, lost) == 200
+    set_snapshots_due([])
+    cluster.isolate(s1)
+    for one in (s2, s3):
+        shutil.rmtree(one.data_dir / "raft")
+        (one.data_dir / "backup").rename(one.data_dir / "raft")
+        one.start()
+    cluster.wait_until(s2.voters)
+    for number in range(new_writes):
+        s2.put(f"kv/new{number}", 1)
+    cluster.heal()
+
+    cluster.wait_until(lambda: s1.http("GET", "kv/kept?stale").status == 200)
+    assert s1.get("kv/?recurse&stale") == s2.get("kv/?recurse")
+    assert register(s1, lost) == 403
+    assert s1.dns("web.service") == WEB

@@ -2,9 +2,9 @@
 
 import pytest
 
-from svcmesh.raft.cluster_meta import ClusterMeta
+from svcmesh.raft.cluster_meta import ClusterHeader, ClusterMeta
 from svcmesh.raft.effects import Committed
-from svcmesh.raft.messages import AppendRequest, Heartbeat
+from svcmesh.raft.messages import AppendRequest, Heartbeat, ReadReply
 from svcmesh.raft.types import CommitHint
 from tests.svcmesh.raft.scripted import B, ScriptedServer, entries
 
@@ -48,3 +48,23 @@ def test_next_leader_replaces_the_entries_after_the_hint():
     new = entries(3, first=5)
     server.receive(B, AppendRequest(term=3, prev_index=4, prev_term=2, entries=new, commit=5))
     assert server.raft.log.commit_hint == CommitHint(5, 3, "ours")
+
+
+@pytest.mark.parametrize(
+    ("message", "is_disputed"),
+    [
+        (AppendRequest(term=3, prev_index=3, prev_term=1, entries=(), commit=0), True),
+        (AppendRequest(term=3, prev_index=4, prev_term=3, entries=(), commit=0), True),
+        (AppendRequest(term=3, prev_index=4, prev_term=2, entries=(), commit=0), False),
+        (AppendRequest(term=3, prev_index=5, prev_term=3, entries=(), commit=0), False),
+        (AppendRequest(term=1, prev_index=3, prev_term=1, entries=(), commit=0), False),
+        (ReadReply(term=3, id=1, index=4), True),
+        (ReadReply(term=2, id=1, index=4), False),
+        (ReadReply(term=3, id=1, index=0), False),
+    ],
+)
+def test_only_a_current_leader_that_may_lack_the_entry_disputes_a_hint(message, is_disputed):
+    raft = restarted().raft
+    raft.handle_commit_hint(CommitHint(4, 2, "ours"))
+    assert raft.disputes_commit(message, ClusterHeader("ours", 1, False)) == is_disputed
+    assert not raft.disputes_commit(message, ClusterHeader("theirs", 1, False))
