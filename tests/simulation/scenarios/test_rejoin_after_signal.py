@@ -149,6 +149,19 @@ def test_refusal_by_another_cluster_is_a_response(cluster, monkeypatch):
 
 
 @slow
+def test_client_dials_its_former_peers_after_a_wrong_gossip_key_is_corrected(cluster):
+    s1, c1, _ = cluster.start("s1 c1 c2", disable_keyring_file=True)
+    c1.settings["encrypt"] = "A" * 43 + "="
+    c1.restart()
+    cluster.advance(5)
+    assert c1.members() == ["c1"]
+    s1.kill()
+    del c1.settings["encrypt"]
+    c1.restart()
+    cluster.wait_until(lambda: "c2" in c1.members(), within_s=10)
+
+
+@slow
 def test_former_peer_that_was_wiped_and_moved_to_another_pool_is_not_joined(cluster):
     c1, c2 = start_without_server(cluster)
     c1.stop()
