@@ -22,6 +22,7 @@ member's state, so a wrong result cannot affect other members.
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from itertools import cycle, islice
 from typing import Final
 
 from gossip.swim.context import SwimContext
@@ -158,20 +159,18 @@ class SmallSideDetector:
             self._try_other_paths(self._sample(LAST_SAMPLE_SIZE), now)
 
     def _try_other_paths(self, sample: list[MemberEntry], now: float) -> None:
-        context, seq_no = self._context, self._stop_seq_no
-        # Always using other members as relays would slow down the recovery from a one-way outage.
-        relays = [one for one in self._reached if self._topology.is_hub_name(one.name)]
-        if self._lacks_history and not relays:
-            relays = self._reached
         for member in sample:
             self._dial(member, now)
-            for relay in relays[:HUBS_ASKED_MAX]:
-                ping_through(context, self._packets, relay, member, seq_no, wants_nack=False)
+            self._ping_through_relays(member)
 
         def ping_again(now: float) -> None:
             """Notice a link that has returned since these members were last pinged."""
             for member in sample:
-                self._ping(member, seq_no)
+                self._ping(member, self._stop_seq_no)
+            if self._lacks_history:
+                # Only a relayed ack reveals a firewall, so send enough pings for a lossy link.
+                for member in islice(cycle(sample), LAST_SAMPLE_SIZE):
+                    self._ping_through_relays(member)
             self._continue_with(partial(self._conclude, len(sample)), now)
 
         self._continue_with(ping_again, now)
@@ -260,6 +259,15 @@ class SmallSideDetector:
     def _ping(self, member: MemberEntry, seq_no: SeqNo) -> None:
         """Ping `member` without piggybacked rumors, whose transmissions would be wasted."""
         self._packets.send_exactly(member, self._context.ping(seq_no, member.name))
+
+    def _ping_through_relays(self, member: MemberEntry) -> None:
+        context, seq_no = self._context, self._stop_seq_no
+        # Always using other members as relays would slow down the recovery from a one-way outage.
+        relays = [one for one in self._reached if self._topology.is_hub_name(one.name)]
+        if self._lacks_history and not relays:
+            relays = self._reached
+        for relay in relays[:HUBS_ASKED_MAX]:
+            ping_through(context, self._packets, relay, member, seq_no, wants_nack=False)
 
     def _dial(self, member: MemberEntry, now: float) -> None:
         stream_id = next(self._context.stream_ids)

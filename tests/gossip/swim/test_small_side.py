@@ -140,6 +140,20 @@ def test_only_a_new_process_uses_a_neighbor_as_a_relay(is_new):
     assert relays == ({address(1)} if is_new else set())
 
 
+def test_new_process_behind_a_firewall_tolerates_the_loss_of_most_relayed_pings():
+    bench, count = CutOffBench(4, near=1, suspicion_mult=100), 0
+    bench.context.topology.is_hub_name = name(1).__eq__
+    forget_history(bench)
+    while bench.now < 1024 + 30:
+        for to, request in addressed(IndirectPing, bench.step()):
+            if not request.nack:
+                count += 1
+                if count % 10 == 0:
+                    bench.receive(Ack(request.seq_no), to)
+    assert count >= 10
+    assert of_type(ReachChanged, bench.effects) == []
+
+
 def test_silent_hub_is_pinged_every_second():
     bench = CutOffBench(40)
     bench.context.topology.is_hub_name = name(1).__eq__
