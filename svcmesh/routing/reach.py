@@ -9,7 +9,10 @@ fails over to them nor leaves a stage that uses them, and it sends no request.
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from math import ceil
 from typing import Generic, cast
+
+from msgspec.structs import replace
 
 from svcmesh.catalog.records import RoutingRecord
 from svcmesh.catalog.view.suspects import Suspects
@@ -63,6 +66,8 @@ class ReachEvaluator(Generic[Local]):
             if narrowed is None:
                 return None
             choices.append(narrowed)
+        if any(one.of.target.datacenter for one in choices):
+            choices = _with_local_weight(choices, _local_weight(usual.choices))
         step = Step.FAILOVER if position else Step.TARGETS
         reached = tuple(results[: max(position + 1, len(usual.reached))])
         return Decision(step, tuple(choices), stage, reached, self._suspects.silent)
@@ -107,6 +112,21 @@ def _with_later_stages(
             return None
         results.append((stage, found))
     return results
+
+
+def _with_local_weight(choices: Sequence[Choice[Local]], total: int) -> list[Choice[Local]]:
+    """Scale the local targets' weights up to `total`, so that no other datacenter gains traffic."""
+    current = _local_weight(choices)
+
+    def scale(choice: Choice[Local]) -> Choice[Local]:
+        weight = ceil(choice.of.weight * total / current)
+        return replace(choice, of=replace(choice.of, weight=weight))
+
+    return [one if one.of.target.datacenter else scale(one) for one in choices]
+
+
+def _local_weight(choices: Iterable[Choice[Local]]) -> int:
+    return sum(one.of.weight for one in choices if not one.of.target.datacenter)
 
 
 def _count(choices: Iterable[Choice[Local]]) -> int:

@@ -78,7 +78,7 @@ async def _target_json(
     healthy = None if result is None else result.healthy_count
     if result is None and not target.datacenter:
         healthy = len(await router.select(of.selector, authorizer))
-    choice = next((one for one in decision.choices if is_active and one.of == of), None)
+    choice = next((one for one in decision.choices if is_active and _is_same(one.of, of)), None)
     return {
         "Name": target.name,
         "Service": target.service,
@@ -91,6 +91,11 @@ async def _target_json(
         "Selected": 0 if choice is None else len(choice.instances),
         "Scope": "" if choice is None or choice.scope is None else choice.scope.text,
     }
+
+
+def _is_same(first: StageTarget, second: StageTarget) -> bool:
+    """Compare two targets without their weights, which `reach.py` may have scaled."""
+    return (first.target, first.selector) == (second.target, second.selector)
 
 
 async def instances_json(view: CatalogView, routed: Routed, authorizer: Authorizer) -> list[Json]:
@@ -161,7 +166,7 @@ def policy_reason(routed: Routed, datacenter: str, row: ServiceRow) -> str:
     if row.node.name in decision.silent_nodes:
         return UNREACHED
     if stage == decision.stage:
-        scope = next((one.scope for one in decision.choices if one.of == of), None)
+        scope = next((one.scope for one in decision.choices if _is_same(one.of, of)), None)
         if scope is None or scope_of(location_of(row), scope.level) == scope:
             return ""
         own = scope_of(location_of(row), scope.level)

@@ -1,6 +1,7 @@
 """docs/discovery/failures.md: "The small side of a partition"."""
 
 from svcmesh.routing.explanation import UNREACHED
+from tests.simulation.cluster import GOSSIP
 
 
 def ports(entries):
@@ -74,3 +75,21 @@ def test_policies_on_a_cut_off_client_choose_the_instance_in_reach(cluster):
     cluster.heal()
     cluster.advance(1)
     assert_returns(reads=[82], split=[81, 82], db=[82])
+
+
+def test_share_of_a_silent_target_stays_in_the_local_datacenter(cluster):
+    s1, c1, c2, _, t1 = cluster.start("s1 c1 c2 c3 t1")
+    c1.register("canary", 81)
+    c2.register("web", 82)
+    t1.register("web", 83)
+    weights = {"web": 90, "canary": 5, "web.service.dc2": 5}
+    targets = [{"Name": name, "Weight": weight} for name, weight in weights.items()]
+    s1.put("routing/web", {"Targets": targets})
+    cluster.advance(3)
+    cluster.isolate(c1, traffic=GOSSIP)
+    cluster.wait_until(lambda: c1.dns("web.service").values == [81, 83], within_s=10)
+    entries = c1.get("health/service/web?routed")
+    assert [one["Routing"]["Share"] for one in entries] == [0.95, 0.05]
+    [stage] = c1.get("routing/web?status")["Stages"]
+    shares = [(one["Weight"], one["Share"]) for one in stage["Targets"]]
+    assert shares == [(90, 0), (5, 0.95), (5, 0.05)]
