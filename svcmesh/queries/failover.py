@@ -13,6 +13,7 @@ is then still tried in its turn, but does not count toward `NearestN`.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
+from math import inf
 from typing import Final
 
 from msgspec import Struct
@@ -26,6 +27,7 @@ from svcmesh.cluster.wan.rpc import Calls
 from svcmesh.cluster.wan.stale_results import RESPONSE_S, SERVFAIL_AFTER_S, stale_after_s
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.errors import SvcmeshError
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import detach
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.rpc import ErrorCode, RpcError
@@ -39,7 +41,12 @@ from svcmesh.queries.codec import (
 )
 from svcmesh.queries.definition import QueryError
 from svcmesh.queries.execution import QueryNotFoundError
-from svcmesh.queries.result_cache import QueryResult, QueryResultCache, QueryUnavailableError
+from svcmesh.queries.result_cache import (
+    RESULTS_MAX,
+    QueryResult,
+    QueryResultCache,
+    QueryUnavailableError,
+)
 
 TIMEOUT_S: Final = 3.0
 """Timeout of an RPC to one datacenter, in addition to the time that the network needs."""
@@ -47,6 +54,8 @@ HEDGE_DELAY_S: Final = 0.3
 """How long to wait for a datacenter, beyond its round-trip time, before also querying the next."""
 REMOTE_FAILOVER_S: Final = 2.0
 """The time allowed for a failover through several datacenters, if another agent performs it."""
+FAILING_S: Final = 30.0
+"""After a stale result, a query gets no `REMOTE_FAILOVER_S` for this long, or until it succeeds."""
 STALE_AFTER_S_MAX: Final = SERVFAIL_AFTER_S - RESPONSE_S
 """The longest wait before a last result is served."""
 CACHE_TTL_S: Final = 1.0
@@ -120,6 +129,8 @@ class QueryFailover:
         )
         self._due_at: dict[Hashable, float] = {}
         """When each running failover is overdue, by cache key. Every response postpones that."""
+        self._failing_until: BoundedDict[Hashable, float] = BoundedDict(RESULTS_MAX)
+        """When `FAILING_S` ends, by the cache key of `execute_named`."""
 
     async def execute(
         self, query: QueryRecord, *, limit: int, requester: Requester = CURRENT_REQUEST
@@ -191,26 +202,33 @@ class QueryFailover:
         async def fetch() -> QueryResult:
             TOKEN.set(token)
             try:
-                return await self._call_named(datacenter, request)
+                found = await self._call_named(datacenter, request)
             except NoPathError:
                 raise
             except SvcmeshError as error:
                 raise _named_query_error(error) from error
+            self._failing_until.pop(key, None)
+            return found
 
-        return await self._cache.get(
+        result = await self._cache.get(
             key,
             fetch,
             fresh_s=0.0,
             stale_s_max=requester.stale_s_max,
-            overdue_at=lambda last: began_at + self._named_wait_s(datacenter, last),
+            overdue_at=lambda last: began_at + self._named_wait_s(datacenter, key, last),
         )
+        if result.stale_s is not None:
+            self._failing_until[key] = self._loop.time() + FAILING_S
+        return result
 
-    def _named_wait_s(self, datacenter: str, last: QueryResult) -> float:
+    def _named_wait_s(self, datacenter: str, key: Hashable, last: QueryResult) -> float:
         """Return how long to wait for `datacenter` to execute the query that returned `last`."""
         path = dict.fromkeys([datacenter, last.datacenter])
         wait_s = stale_after_s(sum(map(self._remote.round_trip_s, path)))
         failover_count = last.query.nearest_n + len(last.query.datacenters or ())
-        if max(failover_count, last.failovers) > 1 and not any(map(self._remote.is_silent, path)):
+        has_several = max(failover_count, last.failovers) > 1
+        is_failing = self._loop.time() < self._failing_until.get(key, -inf)
+        if has_several and not is_failing and not any(map(self._remote.is_silent, path)):
             wait_s = max(wait_s, REMOTE_FAILOVER_S + RESPONSE_S)
         return min(wait_s, STALE_AFTER_S_MAX)
 

@@ -342,6 +342,26 @@ async def test_query_that_another_agent_executes_gets_time_for_its_failover(
 
 
 @virtual.in_virtual_time
+async def test_query_that_another_agent_executes_gets_no_extra_time_while_it_keeps_failing():
+    world, clock = World(), asyncio.get_running_loop().time
+    world.agents["dc2"].catalog.put_external("", query_record("q", nearest_n=2))
+
+    async def duration_s(*, after_s):
+        began_at = clock() + after_s
+        assert await world.dns("dc2", after_s=after_s) == 1
+        return round(clock() - began_at, 2)
+
+    await world.dns("dc2")
+    world.delays_s["dc2"] = 3
+    world.fail("dc2")
+    assert [await duration_s(after_s=idle_s) for idle_s in (5, 20, 20, 40)] == [2.5, 0.5, 0.5, 2.5]
+    world.delays_s["dc2"] = 1.9
+    await asyncio.sleep(1)
+    world.fail()
+    assert [await duration_s(after_s=5) for _ in range(2)] == [0.5, 1.9]
+
+
+@virtual.in_virtual_time
 async def test_outage_is_logged_when_it_begins_and_ends(caplog):
     world = World()
     caplog.set_level("INFO", "wan.calls")
