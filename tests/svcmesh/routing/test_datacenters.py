@@ -3,7 +3,7 @@
 import asyncio
 
 from svcmesh.catalog.records import Kind, ServiceRecord
-from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.cluster.wan.errors import RejectedError, UnreachableError
 from tests.svcmesh.routing.world import World, in_world
 
 HERE, THERE, SPARE = "10.1.0.1", "10.0.0.1", "10.1.0.2"
@@ -148,3 +148,21 @@ async def test_policy_returns_after_a_probe_although_the_retry_of_its_watch_hang
     world.there.silent = False
     await asyncio.sleep(5)
     assert await world.answer() == THERE
+
+
+@in_world
+async def test_lookups_do_not_wait_for_the_retries_of_a_name_that_keeps_failing(world):
+    async def reject_slowly(*_, **__):
+        await asyncio.sleep(2.4)
+        raise RejectedError
+
+    world.add(SPARE, name="spare")
+    world.policy("web", Failover=["web.service.dc2", "spare"])
+    call, world.there.call = world.there.call, reject_slowly
+    assert await timed_answer(world) == (SPARE, 1.0)
+    for _ in range(10):
+        await asyncio.sleep(1.5)
+        assert await timed_answer(world) == (SPARE, 0.0)
+    await asyncio.sleep(6)
+    world.there.call, world.there.delay_s = call, 0.2
+    assert await timed_answer(world) == (THERE, 0.2)
