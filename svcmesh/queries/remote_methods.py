@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.cluster.wan.errors import check_answerable
+from svcmesh.cluster.wan.outages import PROBE_SERVICE
 from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.time_slicing import collect
 from svcmesh.net.rpc import ErrorCode, RpcError, RpcMethods
@@ -51,7 +52,7 @@ class QueryMethods:
         outcome = await self._queries.execute_local(
             query, QuerySource(), limit=_bounded(request.limit)
         )
-        self._check_ready(is_empty=not outcome.rows)
+        self._check_ready(is_empty=not outcome.rows and query.service != PROBE_SERVICE)
         return await collect(pack_rows(outcome.rows))
 
     async def _handle_named(self, request: ExecuteNamedQuery, _: float) -> NamedQueryResult:

@@ -32,7 +32,11 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 logger = logging.getLogger("wan.calls")
 
 PROBE_SERVICE: Final = "svcmesh-probe"
-"""A local server does not cache a service without instances, so each probe crosses the WAN."""
+"""A local server does not cache a service without instances, so each probe crosses the WAN.
+
+A server that has lost contact with its datacenter refuses to return other empty results. It answers
+probes, because it still serves the instances that it has.
+"""
 PROBE_TIMEOUT_S: Final = 3.0
 PROBE_S: Final = 0.5
 """The pause between probes until an outage is confirmed."""

@@ -144,3 +144,20 @@ def test_uncached_names_get_servfail_before_a_resolver_gives_up(cluster):
         queries = [clients.Query(cluster["c1"], name, "A") for name in names]
         assert [query.wait() for query in queries] == [("SERVFAIL", [])] * 3
         assert cluster.now - asked_at < 4.5
+
+
+def test_datacenter_is_not_lost_while_its_last_host_serves_its_own_instances(cluster):
+    s1, t1, t2, t3 = cluster.start("s1 t1 t2 t3")
+    s1.register("spare", 1)
+    t3.register("web", 2)
+    s1.put("routing/web", {"Failover": ["web.service.dc2", "spare"]})
+    s1.post("query", {"Name": "db", "Service": {"Service": "db", "Failover": {"NearestN": 1}}})
+    cluster.advance(5)
+    t1.power_off()
+    t2.power_off()
+    cluster.advance(15)
+    cluster.wait_until(lambda: s1.dns("web.service")[1] == [2])
+    for _ in cluster.during(20):
+        assert s1.dns("db.service.dc2") == s1.dns("db.query") == ("SERVFAIL", [])
+        assert s1.dns("web.service")[1] == [2]
+    assert not [line for line in cluster.log.lines if "dc2 is not responding" in line]
