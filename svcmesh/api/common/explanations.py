@@ -56,11 +56,11 @@ def uses_consul_catalog(call: Call) -> bool:
 
 
 def has_discovery(call: Call) -> bool:
-    """Return True if DNS answers from this agent's catalog, and that catalog is complete."""
+    """Return True if DNS answers from this agent's complete catalog, which peers keep current."""
     readiness, resolver = call.components.readiness, call.components.acl_resolver
     if resolver is not None and resolver.dns.authorizer in (None, UNKNOWN.authorizer):
         return False
-    return readiness.is_ready and readiness.doubt is None and not uses_consul_catalog(call)
+    return readiness.is_ready and readiness.is_whole and not uses_consul_catalog(call)
 
 
 def _dns_authorizer(call: Call) -> Authorizer | None:

@@ -30,3 +30,13 @@ def test_headline_does_not_promise_discovery_with_an_incomplete_catalog(cluster)
     c1.start()
     cluster.advance(40)
     assert CONTINUES not in "".join(summaries(c1))
+
+
+def test_headline_does_not_promise_discovery_while_no_peer_responds(cluster):
+    c1, *others = reversed(cluster.start("s1 s2 s3 c3 c2 c1"))
+    for node in others:
+        node.power_off()
+    reports = [c1.get("agent/doctor") for _ in cluster.during(40)]
+    silent = [one["Summary"] for one in reports if "only its local state" in str(one["Problems"])]
+    assert silent
+    assert CONTINUES not in "".join(silent)
