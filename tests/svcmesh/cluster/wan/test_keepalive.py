@@ -31,7 +31,7 @@ from tests.svcmesh.dns.test_startup import virtual_time
 def monitor_of(pool, *, nearest=(), distance_s=inf):
     remote = {"dc2": nearest} if nearest else {}
     router = SimpleNamespace(remote_servers=lambda: remote, distance_s=lambda _: distance_s)
-    monitor = KeepaliveMonitor(pool, router, Counter())
+    monitor = KeepaliveMonitor(pool, router, Counter(), None)
     monitor.task = asyncio.create_task(monitor.run())
     return monitor
 
