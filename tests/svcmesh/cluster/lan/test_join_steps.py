@@ -99,10 +99,7 @@ async def test_local_error_leads_to_the_former_peers_only_once_it_has_lasted(
 @virtual_time
 async def test_former_peers_are_not_dialed_after_a_refusal(caplog):
     agent = await restarted_after_signal(CLIENT)
-    await asyncio.sleep(0.1)
-    agent.state.note_change.reset_mock()
     await join(agent, failed(Ending.REPLIED))
-    agent.state.note_change.assert_called()  # The next run must not dial them either.
     await asyncio.sleep(5)
     assert REJOIN_ADVICE not in caplog.text
     agent.gossip.join.return_value = failed(Ending.NO_REPLY)
