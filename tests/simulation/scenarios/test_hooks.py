@@ -32,8 +32,8 @@ UNUSED_COUNTS = {
     # The server's WAN pool needs none of these.
     "GossipPool.on_force_leave": 1,
     "Joiner.on_explicit_join": 1,
-    "Joiner.on_no_response": 1,
     "Joiner.on_only_ourselves": 1,
+    "Joiner.on_step": 1,
     # The client's calls, and the server's calls to its peers, go only to local servers.
     "KeepaliveMonitor.is_local_token": 2,
 }
