@@ -128,6 +128,8 @@ class DatacenterOutages:
                 self._remote.call(datacenter, request, timeout_s=timeout_s, waits_s=waits_s)
             )
         except NoPathError:
+            # Following a retired datacenter would keep asking every local server about it.
+            self._followed_until.pop(datacenter, None)
             raise
         except SvcmeshError as error:
             if not is_rejection(error):
