@@ -74,8 +74,6 @@ class LastState(Struct, frozen=True):
 
     Empty if a release before 1.9.0 saved the result, or if it was taken over from a Consul agent.
     """
-    service_id: str | None = None
-    """The check's service, or "" for a node check. None if a release before 1.10.0 saved it."""
 
     @property
     def is_from_crash(self) -> bool:

@@ -81,8 +81,8 @@ def formerly_failing(
 ) -> set[str]:
     """Return the IDs of the `checks` that may have failed before the restart, however long ago.
 
-    An edit can change both a check's probe and its ID. A failure that matches none of `checks`
-    therefore counts for each check without a result that has its ID, or its service and tag.
+    A failure that matches none of `checks` counts for each check without a result that may be an
+    edited version of the failed one. Other checks are new, and keep their failure thresholds.
     """
     failures = {state for state in states if state.status is HealthStatus.CRITICAL}
     if not failures:
@@ -90,10 +90,24 @@ def formerly_failing(
     results = match_results(states, checks)
     unmatched = failures.difference(results.values())
     ids = {state.check_id for state in unmatched}
-    owners = {(state.service_id, state.tag) for state in unmatched}
-    edited = {
-        check.id
-        for check in checks.values()
-        if check.id not in results and (check.id in ids or (check.service_id, check.tag) in owners)
-    }
+    owners = {(owner, state.tag) for state in unmatched for owner in _owners_of(state.check_id)}
+
+    def may_be_edited(check: CheckDefinition) -> bool:
+        # A default ID changes when the service gains or loses a check.
+        has_default_id = check.service_id in _owners_of(check.id)
+        return check.id in ids or (has_default_id and (check.service_id, check.tag) in owners)
+
+    edited = {one.id for one in checks.values() if one.id not in results and may_be_edited(one)}
     return edited | {check_id for check_id, state in results.items() if state in failures}
+
+
+def _owners_of(check_id: str) -> list[str]:
+    """Return the IDs of the services for whose checks `check_id` is a possible default ID.
+
+    `service:db:2` may be the second check of `db`, or the only check of `db:2`.
+    """
+    if not check_id.startswith("service:"):
+        return []
+    rest = check_id.removeprefix("service:")
+    service_id, _, number = rest.rpartition(":")
+    return [rest, service_id] if service_id and number.isdigit() else [rest]

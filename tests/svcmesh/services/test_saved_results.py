@@ -118,6 +118,7 @@ async def test_check_without_a_matching_result_runs_at_once(host):
 
 
 EDITED = TOLERANT | {"TCP": "db:9"}
+OWN_ID = {"CheckID": "own"}
 
 
 @pytest.mark.parametrize("stop", ["stop", "crash", "reboot"])
@@ -127,7 +128,12 @@ EDITED = TOLERANT | {"TCP": "db:9"}
         ([DOWN], [db(EDITED)], CRITICAL),
         ([DOWN], [db(UP, EDITED)], CRITICAL),
         ([DOWN], [db(UP, TOLERANT)], CRITICAL),
-        ([DOWN], [db(EDITED | {"CheckID": "renamed"})], CRITICAL),
+        ([UP, DOWN], [db(EDITED)], CRITICAL),
+        ([DOWN | OWN_ID], [db(EDITED | OWN_ID)], CRITICAL),
+        ([DOWN], [db(TOLERANT | OWN_ID)], CRITICAL),
+        ([DOWN], [db(EDITED | OWN_ID)], PASSING),
+        ([DOWN | OWN_ID], [db(EDITED)], PASSING),
+        ([DOWN | OWN_ID], [db(EDITED | {"CheckID": "new"})], PASSING),
         ([UP], [db(EDITED)], PASSING),
         ([DOWN], [db(EDITED, DOWN)], PASSING),
         ([DOWN], [defined("other", Check=EDITED)], PASSING),
@@ -154,18 +160,6 @@ async def test_check_that_passed_before_a_reboot_keeps_its_tolerance(host):
     host.start([db(EDITED, UP)])
     await sleep(2 * PROBE_S)
     assert dict(by_name(host))["tolerant"] == PASSING
-
-
-@in_virtual_time
-async def test_failure_that_was_saved_without_its_service_counts_for_its_id(host):
-    await start(host, DOWN)
-    await host.stop()
-    for state in host.saved.last_states:
-        host.disk.commit(last_state_plan(state.check_id, replace(state, service_id=None)))
-    host.results[EDITED["TCP"]] = CRITICAL
-    host.start([db(EDITED)])
-    await sleep(2 * PROBE_S)
-    assert host.statuses == {"service:db": CRITICAL}
 
 
 @in_virtual_time
