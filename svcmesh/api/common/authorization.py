@@ -32,6 +32,8 @@ AGENT_PATHS: Final = ("/v1/agent/", "/v1/event/list")
 """Path prefixes of agent-local endpoints, which accept the `agent_master` token."""
 DIAGNOSTIC_PATHS: Final = ("/v1/agent/", "/v1/operator/")
 """Path prefixes of agent and server status, readable with a cached token during an outage."""
+SECRET_PATHS: Final = frozenset({"/v1/operator/keyring", "/v1/agent/connect/ca/leaf/"})
+"""The routes under `DIAGNOSTIC_PATHS` that return keys, and therefore need a committed token."""
 
 Check = Callable[[Call], None]
 
@@ -185,8 +187,8 @@ class RequestAuth:
 def _is_diagnostic_or_recovery(call: Call) -> bool:
     """Return True for requests needed in an outage: agent and operator reads, Raft recovery."""
     path = call.route.path
-    if path == "/v1/operator/keyring":
-        return False  # The gossip keys are secrets, which need a committed token.
+    if path in SECRET_PATHS:
+        return False
     is_read = call.request.method == "GET" and path.startswith(DIAGNOSTIC_PATHS)
     return is_read or path == "/v1/operator/raft/recover"
 

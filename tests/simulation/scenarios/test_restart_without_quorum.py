@@ -71,6 +71,25 @@ def test_only_committed_tokens_authorize_discovery(cluster):
     cluster.wait_until(lambda: register(s1, created) == 200)
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_only_a_committed_token_gets_a_cached_leaf_certificate(cluster, restarts):
+    s1, s2, s3 = start(cluster)
+    path = "agent/connect/ca/leaf/app"
+    committed, uncommitted = s1.put("acl/token", APP)["SecretID"], str(uuid4())
+    leaf = s1.get(path)
+    cluster.advance(1)
+    s2.power_off()
+    s3.power_off()
+    s1.http("PUT", "acl/token", APP | {"SecretID": uncommitted})
+    if restarts:
+        s1.kill()
+        s1.start()
+
+    cluster.wait_until(lambda: s1.http("GET", "agent/members", token=uncommitted).status == 200)
+    assert s1.http("GET", path, token=uncommitted).status == 500
+    assert s1.http("GET", path, token=committed).json == leaf
+
+
 def test_tokens_of_a_restored_snapshot_replace_the_earlier_ones(cluster):
     s1, _, _ = start(cluster)
     snapshot = s1.http("GET", "snapshot").body
