@@ -30,6 +30,8 @@ RETRY_S: Final = 1.0
 """How often an agent asks while no local server hears the datacenter."""
 IN_USE_S: Final = 120.0
 """An agent watches a datacenter for this long after it last needed to know."""
+UNKNOWN_S: Final = 60.0
+"""A datacenter that no local server has known for this long is probably retired."""
 
 
 def silent_after_s(round_trip_s: float) -> float:
@@ -115,6 +117,8 @@ class SilenceWatch:
         self._used_at: dict[str, float] = {}
         self._silent: dict[str, float | None] = {}
         """Each silent datacenter, with the result of `silent_since`."""
+        self._unknown_since: dict[str, float] = {}
+        """When the local servers stopped reporting a datacenter as either heard or silent."""
         self._watches: SharedTasks[str, None] = SharedTasks()
 
     def is_silent(self, datacenter: str) -> bool:
@@ -137,19 +141,32 @@ class SilenceWatch:
     async def _watch(self, datacenter: str) -> None:
         in_contact: AskServer | None = None
         was_heard = False
-        while self._now() - self._used_at[datacenter] < IN_USE_S:
+        while self._is_in_use(datacenter):
             if in_contact is None or await in_contact(WAIT_S) is not False:
                 in_contact = await self._ask_all(datacenter, was_heard=was_heard)
                 was_heard |= in_contact is not None
             if in_contact is None:
-                await asyncio.sleep(RETRY_S)
+                await self._pause(datacenter)
         del self._used_at[datacenter]
         self._silent.pop(datacenter, None)
+        self._unknown_since.pop(datacenter, None)
+
+    def _is_in_use(self, datacenter: str) -> bool:
+        return self._now() - self._used_at[datacenter] < IN_USE_S
+
+    async def _pause(self, datacenter: str) -> None:
+        """Wait for `RETRY_S`. If the datacenter seems retired, also wait until it is used again."""
+        used_at = self._used_at[datacenter]
+        await asyncio.sleep(RETRY_S)
+        if self._now() - self._unknown_since.get(datacenter, inf) >= UNKNOWN_S:
+            while self._used_at[datacenter] == used_at and self._is_in_use(datacenter):
+                await asyncio.sleep(RETRY_S)
 
     async def _ask_all(self, datacenter: str, *, was_heard: bool) -> AskServer | None:
         """Update a datacenter's state. Return the first server that hears it, if any does."""
-        is_reported = False
-        for ask in self._servers(datacenter):
+        servers, is_reported = self._servers(datacenter), False
+        unknown_since = self._unknown_since.pop(datacenter, self._now())
+        for ask in servers:
             is_silent = await ask(0.0)
             if is_silent is False:
                 self._silent.pop(datacenter, None)
@@ -157,4 +174,6 @@ class SilenceWatch:
             is_reported |= is_silent is True
         if is_reported:
             self._silent.setdefault(datacenter, self._now() if was_heard else None)
+        elif servers:
+            self._unknown_since[datacenter] = unknown_since
         return None

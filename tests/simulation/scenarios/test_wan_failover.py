@@ -6,6 +6,7 @@ from itertools import product
 import pytest
 
 from tests.simulation import clients
+from tests.simulation.kernel.network import network
 
 pytestmark = pytest.mark.slow
 
@@ -161,3 +162,21 @@ def test_datacenter_is_not_lost_while_its_last_host_serves_its_own_instances(clu
         assert s1.dns("db.service.dc2") == s1.dns("db.query") == ("SERVFAIL", [])
         assert s1.dns("web.service")[1] == [2]
     assert not [line for line in cluster.log.lines if "dc2 is not responding" in line]
+
+
+def test_idle_agent_stops_polling_its_servers_about_a_retired_datacenter(cluster):
+    def packets_in_a_minute():
+        before = network.routed_count
+        cluster.advance(60)
+        return network.routed_count - before
+
+    _, c1 = cluster.start("s1 c1", dns_config={"max_stale": "24h"})
+    cluster.advance(30)
+    idle_count = packets_in_a_minute()
+    (t1,) = cluster.start("t1")
+    t1.register("web", 80)
+    cluster.wait_until(lambda: c1.dns("web.service.dc2") == REMOTE)
+    cluster.advance(120)
+    cluster.retire(t1)
+    cluster.advance(150)
+    assert packets_in_a_minute() < 1.1 * idle_count

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from svcmesh.cluster.wan.silence import IN_USE_S, SilenceWatch, WanPath
+from svcmesh.cluster.wan.silence import IN_USE_S, UNKNOWN_S, SilenceWatch, WanPath
 from svcmesh.net.rpc import ErrorCode, RpcError
 from tests.svcmesh.cluster.wan.scripted_servers import REMOTE, ScriptedPool
 from tests.svcmesh.cluster.wan.virtual_datacenters import run
@@ -133,3 +133,63 @@ async def test_time_of_the_silence_is_known_only_to_an_agent_that_saw_it_begin()
     assert watch.silent_since("dc2") == pytest.approx(silent_at)
     assert (watch.is_silent("dc3"), watch.silent_since("dc3")) == (True, None)
     await watch.close()
+
+
+class LocalServer:
+    """Gives the same answer to each question about silence, and is listed while it `is_alive`."""
+
+    def __init__(self, answer):
+        self.answer, self.is_alive, self.question_count = answer, True, 0
+        self.watch = SilenceWatch(lambda _: [self.ask] if self.is_alive else [])
+
+    async def ask(self, wait_s):
+        self.question_count += 1
+        return await asyncio.sleep(wait_s, self.answer)
+
+    async def follow(self, minutes):
+        """Use the watch once a minute, as an idle agent that keeps a last result does."""
+        for _ in range(minutes):
+            self.watch.is_silent("dc2")
+            await asyncio.sleep(60)
+
+
+@in_virtual_time
+@pytest.mark.parametrize("was_silent", [False, True])
+async def test_idle_agent_asks_about_a_retired_datacenter_only_once_a_minute(was_silent):
+    server = LocalServer(was_silent)
+    await server.follow(minutes=1)
+    server.answer = None
+    await server.follow(minutes=2)
+    server.question_count = 0
+    await server.follow(minutes=10)
+    assert 9 <= server.question_count <= 11
+
+    server.answer = not was_silent
+    assert server.watch.is_silent("dc2") == was_silent
+    await asyncio.sleep(1.1)
+    assert server.watch.is_silent("dc2") != was_silent
+    await server.watch.close()
+
+
+@in_virtual_time
+@pytest.mark.parametrize("gap", ["silence", "no server", "restarted server"])
+async def test_idle_agent_notices_the_end_of_an_outage_within_a_second(gap):
+    server = LocalServer(True)
+    await server.follow(minutes=1)
+    server.is_alive = gap != "no server"
+    await server.follow(minutes=5)
+    if gap == "restarted server":
+        server.answer = None
+    await asyncio.sleep(UNKNOWN_S / 2)
+    server.answer, server.is_alive = False, True
+    await asyncio.sleep(1.1)
+    assert not server.watch.is_silent("dc2")
+    await server.watch.close()
+
+
+@in_virtual_time
+async def test_watch_of_a_retired_datacenter_ends_when_it_is_no_longer_used():
+    server = LocalServer(None)
+    await server.follow(minutes=3)
+    await asyncio.sleep(IN_USE_S)
+    assert len(asyncio.all_tasks()) == 1
