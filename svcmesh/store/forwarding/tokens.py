@@ -110,6 +110,8 @@ class StoredTokens:
             return None
         if consensus.has_caught_up:
             return token
+        if consensus.is_stopped:
+            return None  # The state may have entries that the leader lacks.
         # The rest of the log may be committed too. Outdated rules would hide data or admit a
         # deleted token, so use them only if those entries leave them unchanged.
         if consensus.is_replaying or not consensus.has_state:

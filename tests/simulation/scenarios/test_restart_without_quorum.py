@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import shutil
+from pathlib import Path
 from uuid import uuid4
 
 import pytest
@@ -205,10 +206,12 @@ def test_partly_applied_log_does_not_revive_former_permissions(cluster, monkeypa
     assert [{one.wait().status for one in sent} for sent in requests.values()] == [{200}, {500}]
 
 
-@pytest.mark.parametrize(("has_snapshot", "new_writes"), [(False, 0), (True, 8)])
-def test_server_adopts_the_log_of_a_quorum_that_was_restored_from_older_file_backups(
-    cluster, monkeypatch, has_snapshot, new_writes
-):
+def outlive_restored_quorum(cluster, monkeypatch, *, has_snapshot):
+    """Restart s1 alone, isolate it, and restore the others from older file backups.
+
+    Return a token that only s1 has.
+    """
+
     def set_snapshots_due(nodes):
         paths = [node.data_dir / "raft" for node in nodes]
         is_due = property(lambda self: self._disk._directory in paths)
@@ -235,6 +238,15 @@ def test_server_adopts_the_log_of_a_quorum_that_was_restored_from_older_file_bac
         (one.data_dir / "backup").rename(one.data_dir / "raft")
         one.start()
     cluster.wait_until(s2.voters)
+    return lost
+
+
+@pytest.mark.parametrize(("has_snapshot", "new_writes"), [(False, 0), (True, 8)])
+def test_server_adopts_the_log_of_a_quorum_that_was_restored_from_older_file_backups(
+    cluster, monkeypatch, has_snapshot, new_writes
+):
+    lost = outlive_restored_quorum(cluster, monkeypatch, has_snapshot=has_snapshot)
+    s1, s2, _ = cluster.servers()
     for number in range(new_writes):
         s2.put(f"kv/new{number}", 1)
     cluster.heal()
@@ -243,3 +255,20 @@ def test_server_adopts_the_log_of_a_quorum_that_was_restored_from_older_file_bac
     assert s1.get("kv/?recurse&stale") == s2.get("kv/?recurse")
     assert register(s1, lost) == 403
     assert s1.dns("web.service") == WEB
+
+
+@pytest.mark.parametrize(
+    "damage", [Path.unlink, lambda file: file.write_bytes(file.read_bytes()[:-1])]
+)
+def test_server_that_cannot_reload_its_snapshot_rejects_the_tokens_that_the_leader_lacks(
+    cluster, monkeypatch, damage
+):
+    lost = outlive_restored_quorum(cluster, monkeypatch, has_snapshot=True)
+    s1, s2, _ = cluster.servers()
+    damage(s1.data_dir / "raft/snapshot")
+    cluster.heal()
+
+    cluster.wait_until(lambda: "cannot reload the Raft snapshot" in str(cluster.log.lines))
+    assert {register(s1, lost) for _ in cluster.during(10)} == {500}
+    assert s1.http("GET", "catalog/service/app", token=lost["SecretID"]).status == 500
+    s2.put("kv/new", 1)

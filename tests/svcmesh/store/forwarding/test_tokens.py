@@ -50,6 +50,7 @@ class Restarted:
             applied=1,
             has_caught_up=False,
             has_state=True,
+            is_stopped=False,
             relies_on_hint=False,
             is_replaying=False,
             wait_for_replay=lambda: asyncio.sleep(0),
