@@ -75,7 +75,7 @@ class Recovery:
             raise StoreError("this server has no Raft data to recover from")
         if consensus.leader is not None:
             raise StoreError("the Raft cluster has a leader: recovery is not needed")
-        if recovered := self._already_recovered(servers):
+        if recovered := self.already_recovered(servers):
             raise StoreError(f"the Raft cluster was already recovered on {', '.join(recovered)}")
         diagnosis = await self._discovery.diagnose()
         if diagnosis.category is NoLeaderCause.UNCERTAIN:
@@ -98,7 +98,7 @@ class Recovery:
         await consensus.recover(cluster_id)
         return cluster_id
 
-    def _already_recovered(self, servers: Sequence[KnownServer]) -> list[str]:
+    def already_recovered(self, servers: Sequence[KnownServer]) -> list[str]:
         """Return the names of servers that have already run outage recovery without this one."""
         own, voters = (
             self._consensus.raft.cluster_meta.cluster_id,
