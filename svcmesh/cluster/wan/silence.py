@@ -119,6 +119,8 @@ class SilenceWatch:
         """Each silent datacenter, with the result of `silent_since`."""
         self._unknown_since: dict[str, float] = {}
         """When the local servers stopped reporting a datacenter as either heard or silent."""
+        self._next_use: dict[str, asyncio.Event] = {}
+        """Wakes the watch of a datacenter that seems retired."""
         self._watches: SharedTasks[str, None] = SharedTasks()
 
     def is_silent(self, datacenter: str) -> bool:
@@ -126,6 +128,8 @@ class SilenceWatch:
         if datacenter in self._watches or len(self._watches) < DATACENTERS_MAX:
             self._used_at[datacenter] = self._now()
             self._watches.get_or_start(datacenter, partial(self._watch, datacenter))
+        if datacenter in self._next_use:
+            self._next_use[datacenter].set()
         return datacenter in self._silent
 
     def silent_since(self, datacenter: str) -> float | None:
@@ -141,7 +145,7 @@ class SilenceWatch:
     async def _watch(self, datacenter: str) -> None:
         in_contact: AskServer | None = None
         was_heard = False
-        while self._is_in_use(datacenter):
+        while self._now() - self._used_at[datacenter] < IN_USE_S:
             if in_contact is None or await in_contact(WAIT_S) is not False:
                 in_contact = await self._ask_all(datacenter, was_heard=was_heard)
                 was_heard |= in_contact is not None
@@ -151,16 +155,13 @@ class SilenceWatch:
         self._silent.pop(datacenter, None)
         self._unknown_since.pop(datacenter, None)
 
-    def _is_in_use(self, datacenter: str) -> bool:
-        return self._now() - self._used_at[datacenter] < IN_USE_S
-
     async def _pause(self, datacenter: str) -> None:
         """Wait for `RETRY_S`. If the datacenter seems retired, also wait until it is used again."""
-        used_at = self._used_at[datacenter]
         await asyncio.sleep(RETRY_S)
         if self._now() - self._unknown_since.get(datacenter, inf) >= UNKNOWN_S:
-            while self._used_at[datacenter] == used_at and self._is_in_use(datacenter):
-                await asyncio.sleep(RETRY_S)
+            self._next_use[datacenter] = asyncio.Event()
+            await is_set_within(self._next_use[datacenter], IN_USE_S)
+            del self._next_use[datacenter]
 
     async def _ask_all(self, datacenter: str, *, was_heard: bool) -> AskServer | None:
         """Update a datacenter's state. Return the first server that hears it, if any does."""
