@@ -141,7 +141,7 @@ class ServiceRecord(OptionalServiceFields, frozen=True, gc=False, array_like=Tru
     weight_warning: U16 = 1
     enable_tag_override: bool = False
     given_empty: Texts | None = None
-    """Which of "meta" and "tags" were set but empty, which the API distinguishes from absent."""
+    """The fields, "meta" or "tags", that were set but empty. The API shows absent ones as null."""
 
 
 PROXY_KIND: Final = "connect-proxy"
