@@ -8,6 +8,7 @@ no other write waits for it or fails with it.
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -41,9 +42,21 @@ CLOSE_S: Final = 1.0
 class SavedCommitHint:
     """The commit hint of one server. Only servers with ACLs run its tasks."""
 
-    def __init__(self, consensus: Consensus, state: StoreState, directory: Path | None) -> None:
-        """Load the hint (blocking). `directory` is None if the Raft state is in memory."""
+    def __init__(
+        self,
+        consensus: Consensus,
+        state: StoreState,
+        directory: Path | None,
+        *,
+        is_replaced: Callable[[], bool],
+    ) -> None:
+        """Load the hint (blocking).
+
+        `directory` is None if the Raft state is in memory. `is_replaced` returns True if gossip
+        shows that the cluster was recovered from an outage without this server.
+        """
         self._consensus, self._state = consensus, state
+        self._is_replaced = is_replaced
         self._path = None if directory is None else directory / FILE
         self._saved = None if self._path is None else _load(self._path)
         self._writer = WorkerThread(FILE)
@@ -58,8 +71,16 @@ class SavedCommitHint:
             self.apply()
 
     def apply(self) -> None:
-        """Start applying the log up to the saved hint, unless the server knows a leader."""
-        if self._saved is not None and self._consensus.leader is None:
+        """Start applying the log up to the saved hint, unless the server knows a leader.
+
+        A server that a recovery has left out withdraws the hint instead. No leader would ever tell
+        it of revocations, but gossip would spread the registrations that it accepts.
+        """
+        if self._saved is None or self._consensus.leader is not None:
+            return
+        if self._is_replaced():
+            self._consensus.withdraw_commit_hint("the cluster was recovered without this server")
+        else:
             self._consensus.apply_commit_hint(self._saved)
 
     async def keep_current(self) -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from svcmesh.store.log.snapshots import SnapshotMaker
 from svcmesh.store.server.applying import Applier
+from svcmesh.store.server.commit_hint import LEADER_WAIT_S
 from tests.simulation.clients import SERVFAIL
 
 pytestmark = pytest.mark.slow
@@ -115,6 +116,31 @@ def test_restart_with_a_quorum_never_accepts_a_token_that_was_revoked_meanwhile(
         cluster.advance(outage_s)
         s3.start()
         assert 200 not in {register(s3, token) for _ in cluster.during(6, every_s=0.5)}, outage_s
+
+
+@pytest.mark.parametrize("is_cut_off_at_first", [False, True])
+def test_server_that_a_recovery_left_out_does_not_use_its_hint(cluster, is_cut_off_at_first):
+    s1, s2, s3 = start(cluster)
+    revoked = s1.put("acl/token", APP)
+    cluster.advance(1)
+    s2.kill()
+    s3.kill()
+    cluster.wait_until(lambda: s1.http("PUT", "operator/raft/recover").status == 200)
+    cluster.wait_until(s1.voters)
+    s1.delete(f"acl/token/{revoked['AccessorID']}")
+
+    if is_cut_off_at_first:
+        cluster.isolate(s3)
+    s3.start()
+    if is_cut_off_at_first:
+        cluster.advance(12)
+        assert register(s3, revoked, "other") == 403
+        cluster.heal()
+        cluster.wait_until(lambda: "s1" in s3.members())
+        cluster.advance(LEADER_WAIT_S)
+
+    assert {register(s3, revoked) for _ in cluster.during(15)} == {500}
+    assert "recovered from an outage without it" in s3.http("GET", "agent/doctor").text
 
 
 def test_server_that_missed_acl_changes_gives_clients_no_verdict(cluster):
