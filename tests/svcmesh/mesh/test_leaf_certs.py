@@ -168,7 +168,7 @@ async def test_root_that_expired_while_the_cluster_was_off_is_replaced(host: Hos
     assert found.leaf.ends_s_utc > host.now
 
 
-async def test_ca_is_created_and_replaced_without_the_token_of_the_caller(host: Host) -> None:
+async def test_ca_is_created_without_the_callers_token_but_replaced_with_it(host: Host) -> None:
     class Store(FakeMeshStore):
         async def change(self, *args: Any, **options: Any) -> bool:
             tokens.append(TOKEN.get())
@@ -182,7 +182,7 @@ async def test_ca_is_created_and_replaced_without_the_token_of_the_caller(host: 
     await endpoint.authority()
     host.now += 11 * 365 * 24 * HOUR_S
     await endpoint.authority()
-    assert (tokens, TOKEN.get()) == ([None, None], "narrow")
+    assert (tokens, TOKEN.get()) == ([None, "narrow"], "narrow")
 
 
 async def test_saving_does_not_hide_a_cancellation(
