@@ -159,6 +159,8 @@ class SilenceWatch:
         """Wait for `RETRY_S`. If the datacenter seems retired, also wait until it is used again."""
         await asyncio.sleep(RETRY_S)
         if self._now() - self._unknown_since.get(datacenter, inf) >= UNKNOWN_S:
+            # If the datacenter is added again, the first lookup must not take it for silent.
+            self._silent.pop(datacenter, None)
             self._next_use[datacenter] = asyncio.Event()
             await is_set_within(self._next_use[datacenter], IN_USE_S)
             del self._next_use[datacenter]

@@ -164,10 +164,10 @@ async def test_idle_agent_asks_about_a_retired_datacenter_only_once_a_minute(was
     await server.follow(minutes=10)
     assert 9 <= server.question_count <= 11
 
-    server.answer = not was_silent
-    assert server.watch.is_silent("dc2") == was_silent
+    server.answer = True
+    assert not server.watch.is_silent("dc2")
     await asyncio.sleep(1.1)
-    assert server.watch.is_silent("dc2") != was_silent
+    assert server.watch.is_silent("dc2")
     await server.watch.close()
 
 
