@@ -296,6 +296,18 @@ async def test_permission_that_consul_decides_is_fetched_and_never_takes_the_fas
     assert is_reachable or outcome.code == ErrorCode.NO_LEADER
 
 
+async def test_provisional_tokens_deny_nothing_finally_and_never_take_the_fast_path() -> None:
+    handler = AsyncMock()
+    resolver = resolver_for(Tokens({"narrow": "", "agent": "node:w:*"}))
+    resolver.is_provisional = lambda: True
+    methods = authorized_methods(PollTokens.handled_by(handler, Mock()), resolver)
+    TOKEN.set("narrow")
+    outcome = await outcome_of(methods.calls[PollTokens.METHOD](POLL, 1.0))
+    assert (outcome.code, handler.called) == (ErrorCode.NO_LEADER, False)
+    TOKEN.set("agent")
+    assert not methods.direct[PollTokens.METHOD](POLL, Mock())
+
+
 @pytest.mark.parametrize("node", ["n1", "n2"])
 def test_with_enforcement_an_agent_reports_only_for_its_own_node(node: str) -> None:
     server = Server({"agent": "node:w:n1"})

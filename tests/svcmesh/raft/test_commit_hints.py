@@ -57,6 +57,7 @@ def test_next_leader_replaces_the_entries_after_the_hint():
         (AppendRequest(term=3, prev_index=4, prev_term=3, entries=(), commit=0), True),
         (AppendRequest(term=3, prev_index=4, prev_term=2, entries=(), commit=0), False),
         (AppendRequest(term=3, prev_index=5, prev_term=3, entries=(), commit=0), False),
+        (AppendRequest(term=2, prev_index=3, prev_term=1, entries=(), commit=0), True),
         (AppendRequest(term=1, prev_index=3, prev_term=1, entries=(), commit=0), False),
         (ReadReply(term=3, id=1, index=4), True),
         (ReadReply(term=2, id=1, index=4), False),

@@ -3,11 +3,13 @@
 import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import AsyncMock
 
 import pytest
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import GLOBAL_MANAGEMENT, Token, encode_record
+from svcmesh.acl.resolver import AclUnavailableError
 from svcmesh.acl.token_cache import ResolveToken
 from svcmesh.net.rpc import RpcError
 from svcmesh.raft.cluster_meta import ClusterId, ClusterMeta
@@ -84,6 +86,36 @@ def test_token_from_snapshot_is_used_only_while_the_unapplied_log_confirms_it() 
     assert server.tokens().known("revoked") is not None
     server.consensus.leader = "s2"
     assert server.tokens().known("revoked") is None
+
+
+@pytest.mark.parametrize(
+    ("name", "value"), [("is_replaying", True), ("is_stopped", True), ("has_state", False)]
+)
+def test_restarted_server_resolves_no_token_while_its_state_is_in_doubt(name, value) -> None:
+    server = Restarted()
+    setattr(server.consensus, name, value)
+    assert server.tokens().known("revoked") is None
+
+
+async def test_commit_hint_resolves_committed_tokens_but_not_for_other_agents() -> None:
+    server: Any = Restarted(create_token("committed"), create_token("uncommitted"))
+
+    def apply_hint() -> None:
+        if not server.consensus.relies_on_hint:
+            server.state.apply(2, create_token("committed"))
+            server.consensus.applied, server.consensus.relies_on_hint = 2, True
+
+    server.commit_hint = SimpleNamespace(apply=apply_hint)
+    server.consensus.barrier = AsyncMock(side_effect=NoLeaderError)
+    server.consensus.is_leader = server.consensus.has_lease = False
+    tokens = server.tokens()
+    tokens._leader_wait = SimpleNamespace(retry=lambda attempt: attempt())
+
+    assert (await tokens.find("committed")).accessor == "of-committed"
+    with pytest.raises(AclUnavailableError):
+        await tokens.find("uncommitted")
+    with pytest.raises(RpcError, match="No server is reachable"):
+        await handler_of(tokens.methods, ResolveToken.METHOD)(["secret", "committed"], 1.0)
 
 
 def test_lookup_by_accessor_requires_a_prepared_query_that_uses_the_token() -> None:
