@@ -177,6 +177,7 @@ class DatacenterOutages:
         while self._is_needed(datacenter):
             failing_since = min(failing_since, self._loop.time())
             try:
+                await self._check_forwarder(datacenter)
                 await self._send_probe(datacenter)
                 self._end_outage(datacenter)
                 break
@@ -198,6 +199,22 @@ class DatacenterOutages:
     def _is_needed(self, datacenter: str) -> bool:
         used_until = self._used_at.get(datacenter, -inf) + UNUSED_S
         return self._loop.time() < max(used_until, self._followed_until.get(datacenter, -inf))
+
+    async def _check_forwarder(self, datacenter: str) -> None:
+        """Raise `LocalServersError` if the local Consul servers could not forward a probe.
+
+        The probe itself cannot tell, because it also times out if only the WAN is cut.
+        """
+        if (local := self._remote.consul_forwarder(datacenter)) is None:
+            return
+        try:
+            await self._send_probe(local)
+        except SvcmeshError as error:
+            if not is_rejection(error):
+                # The local datacenter's own probes log the outage.
+                self._used_at[local] = self._loop.time()
+                self._start_probing(local)
+                raise LocalServersError from error
 
     async def _send_probe(self, datacenter: str) -> None:
         # The client for Consul retries for much longer. Other calls have their own timeout, which

@@ -92,6 +92,9 @@ class Calls(Protocol):
     def is_pinged(self, datacenter: str) -> bool:
         """Return False if Consul's servers handle the calls, so that no silence is detected."""
 
+    def consul_forwarder(self, datacenter: str) -> str | None:
+        """Return the local datacenter if its Consul servers forward the calls to `datacenter`."""
+
     def is_silent(self, datacenter: str) -> bool:
         """Return whether no local server hears from a datacenter; see `DatacenterRpc.is_silent`."""
 
@@ -247,6 +250,10 @@ class DatacenterRpc:
     def is_pinged(self, datacenter: str) -> bool:
         """Return True, because the local servers ping every datacenter that they can call."""
         return True
+
+    def consul_forwarder(self, datacenter: str) -> str | None:
+        """Return None, because these calls do not go through Consul."""
+        return None
 
     def is_silent(self, datacenter: str) -> bool:
         """Return whether no local server has heard from a datacenter for a few seconds.

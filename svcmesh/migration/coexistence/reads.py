@@ -64,6 +64,11 @@ class ConsulReads:
             datacenter != self._datacenter and datacenter in self._clients
         )
 
+    def forwarder(self, datacenter: str) -> str | None:
+        """Return the local datacenter if its Consul servers forward the reads for `datacenter`."""
+        is_direct = self._active_store.is_svcmesh or self.is_local(datacenter)
+        return None if is_direct else self._datacenter
+
     async def read(
         self,
         datacenter: str,
@@ -161,6 +166,9 @@ class CoexistenceCalls:
 
     def is_pinged(self, datacenter: str) -> bool:
         return not self._reads.uses_consul(datacenter.lower())
+
+    def consul_forwarder(self, datacenter: str) -> str | None:
+        return self._reads.forwarder(datacenter.lower())
 
     def is_silent(self, datacenter: str) -> bool:
         """Return whether a datacenter is silent. That is not known if Consul serves it."""

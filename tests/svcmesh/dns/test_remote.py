@@ -75,6 +75,9 @@ class RemoteDatacenter:
     def is_pinged(self, datacenter: str) -> bool:
         return True
 
+    def consul_forwarder(self, datacenter: str) -> str | None:
+        return None
+
     def silent_since(self, datacenter: str) -> None:
         return None
 

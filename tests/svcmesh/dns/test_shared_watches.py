@@ -68,6 +68,9 @@ class Server:
     def is_pinged(self, datacenter: str) -> bool:
         return True
 
+    def consul_forwarder(self, datacenter: str) -> str | None:
+        return None
+
     def silent_since(self, _):
         return None
 

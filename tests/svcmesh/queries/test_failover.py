@@ -66,6 +66,9 @@ class Datacenters:
     def is_pinged(self, datacenter: str) -> bool:
         return True
 
+    def consul_forwarder(self, datacenter: str) -> str | None:
+        return None
+
     def silent_since(self, datacenter: str) -> None:
         return None
 

@@ -45,6 +45,9 @@ class Remote:
     def is_pinged(self, _):
         return self.has_pings
 
+    def consul_forwarder(self, _):
+        return None
+
     def is_silent(self, _):
         return self.silent_at is not None
 

@@ -1,0 +1,59 @@
+"""Which datacenters count as lost when reads through Consul fail, in virtual time."""
+
+import asyncio
+from contextlib import suppress
+from random import Random
+
+import pytest
+
+from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.cluster.wan.outages import PROBE_SERVICE, DatacenterOutages
+from svcmesh.dns.remote_codec import LookupService
+from svcmesh.migration.coexistence.reads import CoexistenceCalls, ConsulReads
+from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
+from tests.virtual import in_virtual_time
+
+DATACENTERS = ["dc1", "dc2", "dc3"]
+
+
+class Agent:
+    """An agent in dc1, whose reads of the datacenters in `failing` fail after `failure_s`."""
+
+    def __init__(self, failing, failure_s):
+        self.failing, self.failure_s = failing, failure_s
+        self.active_store = FakeTracker()
+        reads = ConsulReads("dc1", {}, self.active_store, str, Random())
+        calls = CoexistenceCalls(None, reads, {LookupService.METHOD: self._read})
+        probe = LookupService(PROBE_SERVICE, None, "", 0.0)
+        self.outages = DatacenterOutages(calls, probe, "lookups")
+
+    async def _read(self, datacenter, _):
+        if datacenter in self.failing:
+            await asyncio.sleep(self.failure_s)
+            raise UnreachableError
+
+    async def look_up(self, datacenter):
+        with suppress(UnreachableError):
+            await self.outages.call(datacenter, LookupService("web", None, "", 0.0), timeout_s=3)
+
+    def lost(self):
+        return [name for name in DATACENTERS if self.outages.is_lost(name)]
+
+
+@in_virtual_time
+@pytest.mark.parametrize("failure_s", [0.01, 7])
+@pytest.mark.parametrize(
+    ("failing", "lost"), [(DATACENTERS, ["dc1"]), (["dc2", "dc3"], ["dc2", "dc3"])]
+)
+async def test_remote_datacenter_is_lost_only_while_local_consul_servers_respond(
+    failing, lost, failure_s, caplog
+):
+    agent = Agent(failing, failure_s)
+    await asyncio.gather(agent.look_up("dc2"), agent.look_up("dc3"), asyncio.sleep(7))
+    assert agent.lost() == lost
+    await asyncio.sleep(30)
+    assert (agent.lost(), len(caplog.records)) == (lost, len(lost))
+
+    agent.failing = []
+    await asyncio.sleep(5)
+    assert (agent.lost(), len(asyncio.all_tasks())) == ([], 1)
