@@ -20,7 +20,7 @@ class UnreachableError(SvcmeshError):
 
 
 class RejectedError(UnreachableError):
-    """Consul has rejected one request, for example because of its token. Others may succeed."""
+    """One request for Consul was rejected, for example for its token. Others may succeed."""
 
 
 class LocalServersError(UnreachableError):

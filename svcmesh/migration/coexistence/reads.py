@@ -154,8 +154,8 @@ class CoexistenceCalls:
             response: Result = await method(datacenter.lower(), request)
             return response
         if self._reads.is_local(datacenter.lower()):
-            # The cutover has just finished. A retry will be served locally.
-            raise UnreachableError
+            # The cutover has just finished. A retry will be served locally, so this is no outage.
+            raise RejectedError
         return await self._remote.call(
             datacenter, request, timeout_s=timeout_s, is_write=is_write, waits_s=waits_s
         )

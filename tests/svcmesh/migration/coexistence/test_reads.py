@@ -3,12 +3,14 @@
 import asyncio
 from contextlib import suppress
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.cluster.wan.outages import PROBE_SERVICE, DatacenterOutages
 from svcmesh.dns.remote_codec import LookupService
+from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.reads import CoexistenceCalls, ConsulReads
 from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
 from tests.virtual import in_virtual_time
@@ -23,7 +25,8 @@ class Agent:
         self.failing, self.failure_s = failing, failure_s
         self.active_store = FakeTracker()
         reads = ConsulReads("dc1", {}, self.active_store, str, Random())
-        calls = CoexistenceCalls(None, reads, {LookupService.METHOD: self._read})
+        rpc = SimpleNamespace(round_trip_s=lambda _: 0.0, is_silent=lambda _: False)
+        calls = CoexistenceCalls(rpc, reads, {LookupService.METHOD: self._read})
         probe = LookupService(PROBE_SERVICE, None, "", 0.0)
         self.outages = DatacenterOutages(calls, probe, "lookups")
 
@@ -57,3 +60,12 @@ async def test_remote_datacenter_is_lost_only_while_local_consul_servers_respond
     agent.failing = []
     await asyncio.sleep(5)
     assert (agent.lost(), len(asyncio.all_tasks())) == ([], 1)
+
+
+@in_virtual_time
+async def test_cutover_ends_the_probes_of_the_local_datacenter(caplog):
+    agent = Agent(["dc1"], failure_s=1)
+    await agent.look_up("dc1")
+    agent.active_store.become(ActiveStore.SVCMESH)
+    await asyncio.sleep(10)
+    assert (agent.lost(), caplog.messages, len(asyncio.all_tasks())) == ([], [], 1)
