@@ -181,6 +181,7 @@ async def test_idle_agent_notices_the_end_of_an_outage_within_a_second(gap):
     if gap == "restarted server":
         server.answer = None
     await asyncio.sleep(UNKNOWN_S / 2)
+    assert server.watch.is_silent("dc2")
     server.answer, server.is_alive = False, True
     await asyncio.sleep(1.1)
     assert not server.watch.is_silent("dc2")
@@ -191,5 +192,6 @@ async def test_idle_agent_notices_the_end_of_an_outage_within_a_second(gap):
 async def test_watch_of_a_retired_datacenter_ends_when_it_is_no_longer_used():
     server = LocalServer(None)
     await server.follow(minutes=3)
+    assert len(asyncio.all_tasks()) == 2
     await asyncio.sleep(IN_USE_S)
     assert len(asyncio.all_tasks()) == 1
