@@ -44,7 +44,7 @@ RETRY_S: Final = 2.0
 """The pause between probes during an outage."""
 SILENCE_POLL_S: Final = 0.25
 UNUSED_S: Final = 3600.0
-"""Probes end this long after the last request, unless a result is still kept."""
+"""An agent stops probing and following a datacenter this long after its last request."""
 TRACKED_MAX: Final = 256
 """Maximum datacenters that are probed or followed. For further ones, only the pings count."""
 REJECTION_LOG_S: Final = 300.0
@@ -110,8 +110,11 @@ class DatacenterOutages:
         self._end_outage(datacenter)
 
     def follow(self, datacenter: str, keep_s: float) -> None:
-        """Keep `reachable_at` up to date for `keep_s`, because a result is kept for that long."""
-        self._followed_until[datacenter] = self._loop.time() + keep_s
+        """Keep `reachable_at` up to date for `keep_s`, because a result is kept for that long.
+
+        The limit is `UNUSED_S`, because following costs traffic and a result may be kept for years.
+        """
+        self._followed_until[datacenter] = self._loop.time() + min(keep_s, UNUSED_S)
         self._remote.is_silent(datacenter)
         self._following.get_or_start(None, self._keep_following)
 
@@ -194,7 +197,10 @@ class DatacenterOutages:
                 if self._remote.is_silent(datacenter) or self._loop.time() >= lost_at:
                     self._begin_outage(datacenter, error)
             await self._pause(datacenter)
-        self._lost_at.pop(datacenter, None)
+        if datacenter in self._lost_at:
+            # The end of this outage will go unnoticed, so `reachable_at` becomes unknown.
+            del self._lost_at[datacenter]
+            self._has_responded.pop(datacenter, None)
 
     def _is_needed(self, datacenter: str) -> bool:
         used_until = self._used_at.get(datacenter, -inf) + UNUSED_S

@@ -181,3 +181,15 @@ async def test_any_response_ends_an_outage_of_the_local_servers_for_all_datacent
     await remote.look_up("dc3")
     assert not remote.outages.is_failing("dc2")
     assert [one.levelname for one in caplog.records] == ["WARNING", "INFO"]
+
+
+@in_virtual_time
+@pytest.mark.parametrize("error", [None, UnreachableError()])
+async def test_result_that_is_kept_for_years_causes_no_traffic_after_an_hour(error):
+    remote = Remote(error)
+    remote.outages.follow("dc2", 87_600 * 3600)
+    await remote.look_up(then_s=UNUSED_S - 10)
+    assert len(asyncio.all_tasks()) > 1
+    await asyncio.sleep(IN_USE_S)
+    assert len(asyncio.all_tasks()) == 1
+    assert remote.outages.reachable_at("dc2") == (None if error else now())
