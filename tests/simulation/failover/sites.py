@@ -14,7 +14,7 @@ from random import Random
 from tests.simulation.failover.expectations import Contact
 from tests.simulation.failover.lookups import TimedLookups
 from tests.simulation.failover.schedules import run_steps
-from tests.simulation.failover.site_expectations import Expectation
+from tests.simulation.failover.site_expectations import IN_USE_AFTER_S, Expectation
 from tests.simulation.node import STOP_S_MAX, Node
 
 ROUND_TRIPS_S = (0.004, 0.015, 0.03, 0.06, 0.09, 0.12, 0.15, 0.2, 0.24, 0.28)
@@ -94,6 +94,10 @@ class SiteSteps:
 
     def fail(self, what, count=None):
         """Cut dc1's `uplink` or its `link` to the `count` nearest sites, or stop its `servers`."""
+        if self._cluster.now - self._used_since < IN_USE_AFTER_S:
+            # An idle name has no watch yet, and may wait a second for each site that fails in turn:
+            # docs/reference/routing.md#other-datacenters
+            self._used_since = self._cluster.now
         if what == "servers":
             for server in self._running_servers():
                 self._note_stop(server)
