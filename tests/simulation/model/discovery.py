@@ -35,6 +35,9 @@ def must_read(state, node):
     # Without saved tokens, an agent needs a leader: acl.md#acls-during-a-server-outage
     if state.cluster.security and node in state.lost_tokens:
         return False
+    # A duplicate gets the name of a failed host: troubleshooting.md#duplicate-node-names-and-ids
+    if node in state.duplicated and node in state.faulty:
+        return False
     return node.is_running and state.cluster.now - node.running_since > START_S
 
 

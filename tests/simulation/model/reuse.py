@@ -44,6 +44,7 @@ class ReuseSteps(PartitionSteps):
         duplicate.settings["services"] = []
         cluster.set_join_addresses(duplicate)
         self._duplicates[node] = duplicate
+        self._state.duplicated.add(node)
         duplicate.start()
 
     def end_duplicate(self, node, how):

@@ -97,6 +97,8 @@ class State:
         """The hosts whose saved external records were deleted, damaged or reverted."""
         self.lost_tokens = set()
         """The hosts whose disks may have no usable ACL tokens."""
+        self.duplicated = set()
+        """The hosts whose name a second host has used."""
         self.removed = set()
         """The hosts that have left, or that an operator has removed."""
 
