@@ -232,7 +232,10 @@ def test_large_values_need_no_more_memory_if_they_follow_small_ones():
 
 
 @pytest.mark.parametrize("rows", [1, 100])
-def test_many_small_responses_fill_only_a_small_buffer(rows: int) -> None:
+def test_many_small_responses_fill_only_a_small_buffer(rows: int, monkeypatch) -> None:
+    # Time slices are measured in real time, so a stall of this process would change the result.
+    monkeypatch.setattr("svcmesh.lib.loop.time_slicing.perf_counter", lambda: 0.0)
+
     async def scenario(pool: RpcPool, host: Host) -> None:
         watchers = start(pool, Listing(rows, 20_000 // rows, 1), 30)
         await asyncio.sleep(1.01)
