@@ -193,3 +193,10 @@ async def test_result_that_is_kept_for_years_causes_no_traffic_after_an_hour(err
     await asyncio.sleep(IN_USE_S)
     assert len(asyncio.all_tasks()) == 1
     assert remote.outages.reachable_at("dc2") == (None if error else now())
+
+
+@in_virtual_time
+async def test_following_ends_when_the_result_expires():
+    Remote().outages.follow("dc2", 600)
+    await asyncio.sleep(600 + IN_USE_S)
+    assert len(asyncio.all_tasks()) == 1

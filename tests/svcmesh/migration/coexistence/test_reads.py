@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.cluster.wan.errors import RejectedError, UnreachableError
 from svcmesh.cluster.wan.outages import PROBE_SERVICE, DatacenterOutages
 from svcmesh.dns.remote_codec import LookupService
 from svcmesh.migration.coexistence.active_store import ActiveStore
@@ -23,6 +23,7 @@ class Agent:
 
     def __init__(self, failing, failure_s):
         self.failing, self.failure_s = failing, failure_s
+        self.rejecting = []
         self.active_store = FakeTracker()
         reads = ConsulReads("dc1", {}, self.active_store, str, Random())
         rpc = SimpleNamespace(round_trip_s=lambda _: 0.0, is_silent=lambda _: False)
@@ -31,6 +32,8 @@ class Agent:
         self.outages = DatacenterOutages(calls, probe, "lookups")
 
     async def _read(self, datacenter, _):
+        if datacenter in self.rejecting:
+            raise RejectedError
         if datacenter in self.failing:
             await asyncio.sleep(self.failure_s)
             raise UnreachableError
@@ -69,3 +72,12 @@ async def test_cutover_ends_the_probes_of_the_local_datacenter(caplog):
     agent.active_store.become(ActiveStore.SVCMESH)
     await asyncio.sleep(10)
     assert (agent.lost(), caplog.messages, len(asyncio.all_tasks())) == ([], [], 1)
+
+
+@in_virtual_time
+async def test_local_consul_servers_that_deny_the_probe_still_count_as_responding():
+    agent = Agent(["dc2"], failure_s=0.01)
+    agent.rejecting = ["dc1"]
+    await agent.look_up("dc2")
+    await asyncio.sleep(5)
+    assert agent.lost() == ["dc2"]
