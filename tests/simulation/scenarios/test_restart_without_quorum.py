@@ -233,7 +233,7 @@ def test_partly_applied_log_does_not_revive_former_permissions(cluster, monkeypa
 
 
 def outlive_restored_quorum(cluster, monkeypatch, *, has_snapshot):
-    """Restart s1 alone, isolate it, and restore the others from older file backups.
+    """Restart s1 alone, isolate it, and restore s2 and s3 from older file backups.
 
     Return a token that only s1 has.
     """

@@ -1,4 +1,4 @@
-"""Which datacenters count as lost when reads through Consul fail, in virtual time."""
+"""The detection of lost datacenters when reads through Consul fail, in virtual time."""
 
 import asyncio
 from contextlib import suppress
