@@ -20,7 +20,7 @@ from tests.svcmesh.dns.test_startup import virtual_time
 
 def server(number, cluster, datacenter="dc1", **fields):
     tags = {"dc": datacenter, "id": str(number), "port": "8300", STORE_TAG: f"1:{cluster}"}
-    found = member(f"s{number}.{datacenter}", svcmesh="1.8.0", **wan_tags(tags))
+    found = member(f"s{number}.{datacenter}", svcmesh="1.9.0", **wan_tags(tags))
     return replace(found, address=Address(f"10.0.0.{number}", 8302), **fields)
 
 
