@@ -54,6 +54,15 @@ def test_second_restart_before_the_join_times_out_keeps_the_former_peers(cluster
     wait_for_rejoin(cluster, c1, c2, 13)
 
 
+def test_former_peer_that_force_leave_has_removed_is_not_dialed(cluster):
+    c1, c2 = start_without_server(cluster, "power_off")
+    c1.restart()
+    c1.put("agent/force-leave/c2")
+    cluster.advance(20)
+    assert any("dialing the former peers" in line for line in cluster.log.lines)
+    assert (c1.members(), c2.members()) == (["c1"], ["c2"])
+
+
 def leave_and_signal(client):
     client.begin("PUT", "agent/leave")
     client.get("agent/self")
