@@ -46,6 +46,22 @@ def test_only_server_does_not_take_a_new_server_that_reuses_its_join_name(cluste
     assert (s1.members(), s7.members()) == (["s1"], ["s7"])
 
 
+@pytest.mark.parametrize("obsolete", [[], ["gone.test"]])
+def test_server_that_replaced_the_only_server_stops_joining(cluster, monkeypatch, obsolete):
+    targets = join_name(monkeypatch, "s1")
+    s1, _ = cluster.start("s1 c1", retry_join=JOIN)
+    [s2] = cluster.start("s2", retry_join=JOIN + obsolete, retry_interval="5s", bootstrap_expect=0)
+    targets["*"] = "s2"
+    cluster.advance(10)
+    s1.leave()
+    cluster.wait_until(lambda: s2.voters() == ["s2"])
+    [s7] = cluster.add("s7", bootstrap_expect=3, retry_join=JOIN)
+    targets["*"] = "s7"
+    s7.start()
+    cluster.advance(20)
+    assert (s2.members(), s7.members()) == (["c1", "s2"], ["s7"])
+
+
 @pytest.mark.parametrize("has_raft_state", [True, False])
 def test_server_survives_a_failed_start_join_only_with_its_raft_state(cluster, has_raft_state):
     s1, _ = cluster.start("s1 c1")

@@ -9,6 +9,7 @@ from svcmesh.cluster.lan.join_rules import (
     PeerUse,
     PoolKnowledge,
     PoolServers,
+    may_repeat_join,
     next_step,
     outcome_of,
 )
@@ -65,3 +66,9 @@ def test_first_row_that_applies_decides_the_next_step(row):
 def test_refusal_outranks_a_local_error_which_outranks_silence(endings, has_all_addresses, outcome):
     result = JoinResult(1, (("a", "any text"),) * len(endings), endings=endings)
     assert outcome_of(result, has_all_addresses=has_all_addresses) is outcome
+
+
+def test_every_agent_may_repeat_its_join_except_an_only_server_with_live_clients():
+    assert all(may_repeat_join(servers, has_live_peers=False) for servers in PoolServers)
+    stopped = [one for one in PoolServers if not may_repeat_join(one, has_live_peers=True)]
+    assert stopped == [PoolServers.ITSELF]
