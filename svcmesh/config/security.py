@@ -62,7 +62,9 @@ def script_check_gaps(config: AgentConfig) -> Iterator[ConfigWarning]:
         yield ConfigWarning(
             f"enable_script_checks is set, the HTTP API listens on {exposed[0]}, and ACLs are "
             "disabled or allow by default: any client of the API can run commands on this host",
-            'Use enable_local_script_checks instead, or enable ACLs with default_policy = "deny"',
+            'Use enable_local_script_checks instead, or enable ACLs with default_policy = "deny". '
+            "Before you turn enable_script_checks off, move each registered script into a "
+            "configuration file and deregister its saved check, which would otherwise be critical",
         )
 
 

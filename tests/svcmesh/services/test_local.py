@@ -338,7 +338,7 @@ async def test_scripts_run_only_where_they_are_allowed(tmp_path: Path) -> None:
             with pytest.raises(ConfigError, match="Scripts are disabled on this agent"):
                 await local.reconfigure([], [script])
         await local.close()
-    # A registered script check is not restored once scripts are disabled.
+    # The check from the file has replaced the saved one.
     later = Published()
     local_state(data_dir, later).load(load_persisted(data_dir), [])
     assert later.statuses == {}
