@@ -283,3 +283,11 @@ Body = NodeRecord | ServiceRecord | CheckRecord | QueryRecord | RoutingRecord
 def unnumbered(service: ServiceRecord) -> ServiceRecord:
     """Return a service without the `CreateIndex` that its agent has added to the definition."""
     return replace(service, create_index=0, provisional_index=0)
+
+
+def comparable(service: ServiceRecord) -> ServiceRecord:
+    """Return a service without the fields that can differ although its user changed nothing.
+
+    These are its `CreateIndex`, and whether it had empty tags and metadata or omitted them.
+    """
+    return replace(unnumbered(service), given_empty=None)

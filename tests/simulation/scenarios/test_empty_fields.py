@@ -30,3 +30,16 @@ def test_empty_field_stays_empty_and_omitted_field_stays_null(cluster, fields):
         ],
     )["Results"]
     assert service["Service"]["Tags"] == check["Check"]["ServiceTags"] == fields.get("Tags")
+
+
+def test_empty_fields_are_published_but_are_no_change_in_the_history(cluster):
+    [s1] = cluster.start("s1")
+    s1.register("web", 80)
+    cluster.advance(5)
+    s1.register("web", 80, Tags=[], Meta={})
+    assert s1.get("health/service/web")[0]["Service"]["Meta"] == {}
+    assert "redefined" not in str(s1.get("agent/changes"))
+    s1.register("web", 80, Tags=["new"])
+    history = str(s1.get("agent/changes"))
+    assert "redefined" in history
+    assert "empty" not in history
