@@ -152,7 +152,12 @@ def wait_until_up(
 
 def is_listening(address: tuple[str, int]) -> bool:
     with socket.socket() as probe:
+        probe.settimeout(1)
         return probe.connect_ex(address) == 0
+
+
+def join_host_port(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def require_free_ports(configs: Mapping[str, Config]) -> None:
@@ -165,14 +170,19 @@ def require_free_ports(configs: Mapping[str, Config]) -> None:
     }
     taken: Mapping[Any, int | None]
     try:
-        sockets = psutil.net_connections("tcp4")
+        sockets = psutil.net_connections("tcp")
     except psutil.AccessDenied:  # On macOS, only root can list them.
         taken = dict.fromkeys(filter(is_listening, needed))
     else:
-        needed |= {("0.0.0.0", port) for _, port in needed}
+        for host, port in sorted(needed):
+            needed |= {("0.0.0.0", port), (f"::ffff:{host}", port)}
+            # Only a connection shows whether an IPv6 wildcard listener also accepts IPv4.
+            if is_listening((host, port)):
+                needed.add(("::", port))
         taken = {s.laddr: s.pid for s in sockets if s.status == "LISTEN" and s.laddr in needed}
     lines = [
-        f"{host}:{port} is in use by " + (f"process {pid}" if pid else "another process")
+        f"{join_host_port(host, port)} is in use by "
+        + (f"process {pid}" if pid else "another process")
         for (host, port), pid in sorted(taken.items())
     ]
     if pids := " ".join(map(str, sorted(filter(None, taken.values())))):
