@@ -32,7 +32,7 @@ class _DisallowedScript(Struct, frozen=True):
         return RESULT
 
     def problem(self) -> str:
-        return REASON
+        return ""
 
     def timed_out(self, timeout_s: float) -> str:
         return REASON
