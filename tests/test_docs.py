@@ -121,3 +121,10 @@ def test_readme_of_the_examples_lists_every_example() -> None:
     readme = (ROOT / "examples/README.md").read_text()
     names = [path.name for path in ROOT.glob("examples/[a-z]*") if path.is_dir()]
     assert [name for name in names if f"`{name}`" not in readme] == []
+
+
+def test_no_command_has_a_wildcard_in_place_of_a_version() -> None:
+    """The shell sorts 1.10 before 1.9, so a wildcard can select an older release's file."""
+    assert [
+        page.name for page in PAGES if re.search(r"svcmesh[_-]\*[._-](?!json)", page.read_text())
+    ] == []
