@@ -50,7 +50,7 @@ class ScriptedGossip:
         self.table = {name: Member(name, advertise, tags, ALIVE, 1, bytes(6))}
         self.dialed = dict(known_peers)
         self.topology = Topology(name)
-        self.is_merging = False
+        self.is_merging, self.has_member_list = False, True
         self.reconciler = SimpleNamespace(removals=Removals(), is_in_use=False)
 
     def __getattr__(self, name):

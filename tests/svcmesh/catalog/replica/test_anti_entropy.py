@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica import anti_entropy
-from svcmesh.catalog.replica.anti_entropy import RETRY_AFTER_S, UNKNOWN_NODES_WAIT_S, AntiEntropy
+from svcmesh.catalog.replica.anti_entropy import RETRY_AFTER_S, AntiEntropy
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import HASH_MASK
 from svcmesh.catalog.replica.messages import (
@@ -32,6 +32,7 @@ from svcmesh.catalog.replica.peer_consistency import DISAGREEMENT_VALID_S
 from svcmesh.catalog.replica.requests import STREAMS_S, TIMEOUT_MIN_S, Requests
 from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.catalog.replica.syncing import SyncState
+from svcmesh.catalog.replica.unknown_nodes import UNKNOWN_NODES_WAIT_S
 from tests.svcmesh.catalog.replica.local_states import (
     ALL_BUCKETS,
     EPOCH,
@@ -171,7 +172,7 @@ def test_hashes_in_a_comparison_determine_the_reply_and_whether_a_match_is_recor
     replies = {
         "same": Same(phase),
         "same live members": Same(phase, (state.own.summary(NodeId("b")),)),
-        "all buckets": Buckets(tuple(state.digest.buckets), phase),
+        "all buckets": Buckets(tuple(state.digest.buckets), phase, peer_count=1),
         "live buckets": Buckets(state.live_buckets, phase, is_live=True),
     }
     settled = (hashes[ignored],) if ignored else ()
@@ -184,7 +185,7 @@ def test_hashes_in_a_comparison_determine_the_reply_and_whether_a_match_is_recor
 def test_complete_catalog_compares_failed_members_too_with_a_partial_one():
     agent = with_failed_member()
     compare = Compare(OTHER_HASH, (), SyncPhase.PARTIAL, (), agent.state.live_fingerprint)
-    assert agent.receive(compare) == [Buckets(tuple(agent.state.digest.buckets), READY)]
+    assert agent.receive(compare) == [Buckets(tuple(agent.state.digest.buckets), peer_count=1)]
 
 
 def test_agreement_proves_a_match_only_as_of_the_start_of_the_round():
@@ -449,13 +450,13 @@ def test_sync_waits_a_limited_time_for_each_node_that_gossip_has_not_reported(
 
 def test_pull_that_omits_nodes_of_a_partly_merged_member_list_does_not_complete_the_sync():
     agent = Agent(is_syncing=True)
-    agent.sync.is_merging_members = lambda: True
+    agent.sync.expects_members = lambda: True
     agent.find_difference()
     agent.receive_summaries(summary("x"))
     agent.now = UNKNOWN_NODES_WAIT_S
     agent.find_difference()
     assert agent.receive_summaries(summary("a"), summary("x")) == wants(want("a"))
-    agent.sync.is_merging_members = lambda: False
+    agent.sync.expects_members = lambda: False
     agent.receive_pages(page("a", 0, 2))
     assert not agent.sync.is_ready
 

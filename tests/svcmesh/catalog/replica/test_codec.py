@@ -323,7 +323,7 @@ def test_encoding_matches_earlier_releases(message: CatalogMessage, recorded: st
     envelope = Envelope("n", UUIDS.node_id, 1_700_000_000_000, message)
     payload = encode_envelope(envelope)
     # Earlier releases ignore the fields that were appended since.
-    appended = {Compare: "90c0", Same: "90", Buckets: "c2", Wants: "00", Pages: "c2"}
+    appended = {Compare: "90c0", Same: "90", Buckets: "c200", Wants: "00", Pages: "c2"}
     assert payload[3:].hex() == ENVELOPE + recorded + appended.get(type(message), "")
     assert decode_envelope_untrusted(payload, bytes_max=BYTES_MAX) == envelope
 

@@ -465,16 +465,16 @@ def test_agent_that_starts_as_an_established_member_is_complete_and_in_contact()
 @pytest.mark.parametrize("phase", [READY, STARTING])
 def test_only_a_first_sync_waits_while_a_member_list_is_being_merged(stage, phase):
     agent = agent_in(stage)
-    agent.is_merging_members = lambda: True
+    agent.expects_members = lambda: True
     agent.note_phase("a", phase)
     assert agent.agree("abc", phase).time_out().is_ready is (stage is Stage.RESYNCING)
-    agent.is_merging_members = lambda: False
+    agent.expects_members = lambda: False
     assert agent.agree("abc", phase).is_ready
 
 
 def test_overdue_sync_postpones_its_timer_while_a_member_list_is_being_merged():
     agent = agent_in(Stage.STARTING)
-    agent.is_merging_members = lambda: True
+    agent.expects_members = lambda: True
     due_at = agent.deadline_at
     agent.handle_timer(now=due_at)
     assert agent.deadline_at > due_at
