@@ -51,6 +51,8 @@ class ScriptedGossip:
         self.dialed = dict(known_peers)
         self.topology = Topology(name)
         self.is_merging, self.has_member_list = False, True
+        self.responding, self.pinged = set(), []
+        """The names of the peers that answer a ping, and of those that were sent one."""
         self.reconciler = SimpleNamespace(removals=Removals(), is_in_use=False)
 
     def __getattr__(self, name):
@@ -75,6 +77,10 @@ class ScriptedGossip:
                 self.dialed[member.name] = member.address
             kind = {FAILED: MemberFailed, LEFT: MemberLeft}.get(member.status, MemberJoined)
             self.emit(kind(member))
+
+    async def ping(self, name, _address):
+        self.pinged.append(name)
+        return name in self.responding
 
     def reap(self, name):
         self.emit(MemberReaped(self.table.pop(name)))

@@ -1,14 +1,13 @@
 """Which members of its former cluster a restarted agent waits for."""
 
 import asyncio
-from unittest.mock import call
 
 import pytest
 
 from svcmesh.catalog.readiness import Doubt
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Compare, SyncPhase
-from svcmesh.cluster.lan.former_peers import MOVED_S, RANDOM_PEER_S
+from svcmesh.cluster.lan.former_peers import MOVED_S
 from svcmesh.cluster.lan.peers import LAN_FILES
 from tests.svcmesh.cluster.scripted_gossip import (
     FAILED,
@@ -112,17 +111,6 @@ async def test_remembered_peers_are_saved_after_the_sync():
     agent.state.note_change.reset_mock()
     await asyncio.sleep(1)
     agent.state.note_change.assert_called()
-
-
-@virtual_time
-@pytest.mark.parametrize(
-    ("servers", "reached", "dials"), [("s", "", [call(["s"])]), ("s", "c", []), ("", "", [])]
-)
-async def test_former_servers_are_dialed_if_no_peer_has_answered(servers, reached, dials):
-    agent = await restarted(servers=servers)
-    agent.gossip.see(*map(client, reached))
-    await asyncio.sleep(2 * RANDOM_PEER_S)
-    assert agent.gossip.reconnect.mock_calls == dials
 
 
 @virtual_time

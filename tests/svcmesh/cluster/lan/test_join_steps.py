@@ -2,7 +2,7 @@
 
 import asyncio
 from contextlib import nullcontext
-from unittest.mock import Mock, call
+from unittest.mock import Mock
 
 import pytest
 
@@ -134,11 +134,37 @@ async def test_failed_join_command_does_not_lead_to_the_former_peers():
 
 
 @virtual_time
-async def test_former_clients_that_had_not_failed_are_dialed_first():
+async def test_former_clients_that_had_failed_are_pinged_last():
     agent = await restarted_after_signal(CLIENT)
-    agent.gossip.recall_failed([(client("d", FAILED), 0)])
+    agent.gossip.recall_failed([(client("c", FAILED), 0)])
     await join(agent, failed(Ending.NO_REPLY))
-    assert agent.gossip.reconnect.mock_calls == [call(["c"])]
+    assert agent.gossip.pinged == ["s", "d", "c"]
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("ending", "join_s", "wait_s"),
+    [
+        (Ending.NO_REPLY, 0, 10),
+        (Ending.NO_REPLY, 11, 13),
+        (Ending.NO_REPLY, 60, 20),
+        (Ending.REPLIED, 1, 10),
+    ],
+)
+async def test_client_serves_a_partial_catalog_only_after_trying_the_peers_that_it_may_dial(
+    ending, join_s, wait_s
+):
+    async def slow_join(*_, **__):
+        await asyncio.sleep(join_s)
+        return failed(ending)
+
+    agent = await restarted_after_signal(CLIENT)
+    agent.gossip.join.side_effect = slow_join
+    await join(agent, None)
+    await asyncio.sleep(wait_s - 0.5)
+    assert not agent.catalog.replica.is_ready
+    await asyncio.sleep(1)
+    assert agent.catalog.replica.is_partial
 
 
 @virtual_time
