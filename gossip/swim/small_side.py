@@ -13,8 +13,8 @@ the pool. This test takes a few seconds in all. Its steps are one probe timeout 
    dropped, without which the local member's own suspicions would still time out.
 
 A new process has never reached the silent members, so a firewall may always have blocked them. It
-consults its neighbors instead: it also stops if a dependent answers in step 1, and it pings through
-ordinary members in step 3 if no hub has answered.
+consults its neighbors instead: it also stops if a dependent answers in step 1, or if no member has
+answered by the end of step 2. In step 3, it pings through ordinary members if no hub has answered.
 
 The result goes only to the application, as `ReachChanged`. It is not gossiped and changes no
 member's state, so a wrong result cannot affect other members.
@@ -155,6 +155,8 @@ class SmallSideDetector:
         if batches:
             self._ping_silent(batches[0])
             self._continue_with(partial(self._ping_batches, batches[1:]), now)
+        elif self._lacks_history and not self._reached:
+            self._end()  # Only a neighbor could tell a partition from a firewall.
         else:
             self._try_other_paths(self._sample(LAST_SAMPLE_SIZE), now)
 

@@ -82,10 +82,17 @@ def test_members_that_were_never_reached_count_unless_a_dependent_answers(
 
 @pytest.mark.parametrize(("count", "is_cut_off"), [(BATCH_SIZE, True), (BATCH_SIZE + 1, False)])
 def test_new_process_concludes_nothing_unless_it_can_ping_all_dependents(count, is_cut_off):
-    bench = CutOffBench(300)
+    bench = CutOffBench(300, near=1)
     forget_history(bench)
-    make_dependent(bench, *range(1, count + 1))
+    make_dependent(bench, *range(2, count + 2))
     assert bool(bench.results()) == is_cut_off
+
+
+@pytest.mark.parametrize(("near", "is_cut_off"), [(0, False), (1, True)])
+def test_new_process_concludes_nothing_unless_a_member_answers_by_udp(near, is_cut_off):
+    bench = CutOffBench(20, near=near, suspicion_mult=100)
+    forget_history(bench)
+    assert bool(bench.results(30)) == is_cut_off
 
 
 @pytest.mark.parametrize("answers", [True, False])
