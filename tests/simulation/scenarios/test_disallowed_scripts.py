@@ -28,7 +28,8 @@ def stop_and_disallow(cluster, **check):
     """Return a stopped agent with a passing script check of `db`, which it may no longer run."""
     [s1] = cluster.start("s1", enable_script_checks=True)
     s1.register("db", 5432, Check=SCRIPT | check)
-    s1.register("web", 80, Check=None)
+    s1.register("web", 80)
+    s1.put("agent/check/pass/service:web")
     cluster.wait_until(lambda: "fine" in s1.get("agent/checks")["service:db"]["Output"])
     s1.stop()
     s1.settings |= {"enable_script_checks": False, "enable_local_script_checks": True}
