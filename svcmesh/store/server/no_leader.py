@@ -92,7 +92,9 @@ WAIT_FOR_LEADER: Final = (
     "It learns the membership from the leader. If there is no other server, raft/snapshot was "
     "deleted from its data directory: restore that file."
 )
-FIX_CONNECTIVITY: Final = "This server rejoins without data loss once that is fixed."
+FIX_CONNECTIVITY: Final = (
+    "This server rejoins without data loss once that is fixed, unless its datacenter was changed."
+)
 SEE_LOGS: Final = "Check each server's log for the cause."
 REACH: Final = (
     "Start those servers, or fix the network between them and this agent. Recovery is automatic."
