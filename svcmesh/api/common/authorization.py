@@ -32,6 +32,8 @@ AGENT_PATHS: Final = ("/v1/agent/", "/v1/event/list")
 """Path prefixes of agent-local endpoints, which accept the `agent_master` token."""
 DIAGNOSTIC_PATHS: Final = ("/v1/agent/", "/v1/operator/")
 """Path prefixes of agent and server status, readable with a cached token during an outage."""
+LOOKUP_PATHS: Final = ("/v1/catalog/", "/v1/health/")
+"""Path prefixes of the reads that a restarted server serves while it lags behind a leader."""
 SECRET_PATHS: Final = frozenset({"/v1/operator/keyring", "/v1/agent/connect/ca/leaf/"})
 """The routes under `DIAGNOSTIC_PATHS` that return keys, and therefore need a committed token."""
 
@@ -162,7 +164,10 @@ class RequestAuth:
         """
         is_agent_path = call.route.path.startswith(AGENT_PATHS)
         try:
-            token = await self.resolver.find(self.secret, of_agent=is_agent_path)
+            if _is_lookup(call):
+                token = await self.resolver.find_for_lookup(self.secret)
+            else:
+                token = await self.resolver.find(self.secret, of_agent=is_agent_path)
         except UnknownTokenError as error:
             description = f"refused {describe_request(call.request, origin=call.origin or '')}"
             self.resolver.denial_log.record_unknown_token(
@@ -182,6 +187,13 @@ class RequestAuth:
             token = cached
         self.is_resolved = True
         self.authorize(call, token)
+
+
+def _is_lookup(call: Call) -> bool:
+    """Return True for catalog and health reads, and for the execution of a prepared query."""
+    path = call.route.path
+    is_execution = path == "/v1/query/" and call.rest.endswith("/execute")
+    return call.request.method == "GET" and (is_execution or path.startswith(LOOKUP_PATHS))
 
 
 def _is_diagnostic_or_recovery(call: Call) -> bool:

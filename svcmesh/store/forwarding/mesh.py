@@ -46,8 +46,7 @@ class StoredMesh:
     @property
     def is_catching_up(self) -> bool:
         """Whether this server has restarted, and may not have applied its committed log yet."""
-        consensus = self._server.consensus
-        return consensus.has_state and not consensus.has_caught_up
+        return self._server.consensus.is_catching_up
 
     async def use(self, service: str = "", token: str = "") -> MeshTable:
         """Return all mesh records in this server's state, which may be stale.

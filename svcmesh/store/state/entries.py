@@ -61,6 +61,14 @@ def decode_command(data: bytes) -> tuple[AnyCommand, int, str | None]:
         raise _undecodable(error) from error
 
 
+def command_type(data: bytes) -> type[AnyCommand] | None:
+    """Return the type of the command in a log entry, or None, without decoding its body."""
+    try:
+        return COMMANDS[_read_entry(data).kind]
+    except _MALFORMED:
+        return None
+
+
 def encode_forwarded(command: AnyCommand) -> bytes:
     """Encode a command that is forwarded to the leader."""
     return pack([command.KIND, command.body()])

@@ -9,19 +9,19 @@ import pytest
 from svcmesh.acl import token_replica
 from svcmesh.acl.agent_tokens import TokenKind
 from svcmesh.acl.authorizer import AccessLevel, Resource
-from svcmesh.acl.records import GLOBAL_MANAGEMENT, Policy, Token, encode_record
+from svcmesh.acl.records import GLOBAL_MANAGEMENT, Policy, Token
 from svcmesh.agent.acl_replication import AclReplicationEndpoint, FetchRecords
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError
 from svcmesh.store.forwarding import tokens as stored_tokens
-from svcmesh.store.state.commands import AclSet
 from tests.svcmesh.acl.test_token_replica import SECRET, Server, may_read, new_replica, own_tokens
 from tests.svcmesh.agent.test_acl_replication import Datacenter
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.net.rpc.wire import handler_of
-from tests.svcmesh.store.forwarding.test_tokens import Restarted, command
+from tests.svcmesh.store.restarted import create, restarted
 from tests.svcmesh.store.state.test_acl_component import World
+from tests.virtual import in_virtual_time
 
 HOUR_S = 3600
 
@@ -40,15 +40,18 @@ def test_replicated_token_expires_without_a_server(monkeypatch: pytest.MonkeyPat
     asyncio.run(scenario())
 
 
-def test_token_that_a_server_has_cached_expires(monkeypatch: pytest.MonkeyPatch) -> None:
-    server, expires_ns = Restarted(), time.time_ns() + HOUR_S * 10**9
-    server.consensus.has_caught_up = True
-    token = Token("a", SECRET, expires_ns_utc=expires_ns)
-    server.state.apply(2, command(AclSet(encode_record(token), 0)))
-    tokens = server.tokens()
-    assert tokens.known(SECRET) is not None
-    monkeypatch.setattr(stored_tokens, "time", SimpleNamespace(time_ns=lambda: expires_ns + 10**9))
-    assert tokens.known(SECRET) is None
+@pytest.mark.parametrize("has_caught_up", [False, True])
+@in_virtual_time
+async def test_token_that_a_server_has_cached_expires(monkeypatch, has_caught_up) -> None:
+    expires_ns = time.time_ns() + HOUR_S * 10**9
+    async with restarted(committed=[create(SECRET, expires_ns_utc=expires_ns)]) as server:
+        await (server.catch_up() if has_caught_up else server.hinted_acls.settle())
+        tokens = server.source
+        assert await tokens.find(SECRET) is not None
+        assert tokens.left_s(SECRET) == pytest.approx(HOUR_S, rel=0.1)
+        later = SimpleNamespace(time_ns=lambda: expires_ns + 10**9)
+        monkeypatch.setattr(stored_tokens, "time", later)
+        assert tokens.known(SECRET) is None
 
 
 def test_policy_that_cannot_be_parsed_denies_everything() -> None:

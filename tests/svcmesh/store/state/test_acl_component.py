@@ -203,7 +203,9 @@ def test_latest_retired_secrets_of_init_survive_a_snapshot(
     assert "deleted" not in world.part.retired_secrets
     world.put(Token("t1", "manual"))
     world.drop("token", accessor, "t1")
-    restored = world.part.copy().retired_secrets
+    part = World().part
+    part.restore(world.part.snapshot_header())
+    restored = part.retired_secrets
     found = [one for one in ("oldest", "replaced", "deleted", "manual") if one in restored]
     assert found == ["replaced", "deleted"]
     for malformed in (b"short", 16 * "x"):
