@@ -5,7 +5,7 @@ token comes from an authenticated server. `agent/rpc_authorization.py` enforces 
 """
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Protocol, Self
+from typing import ClassVar, Protocol, Self
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.denials import strict
@@ -16,6 +16,8 @@ class AuthorizedRpc(Rpc[Result], frozen=True):
     """An RPC whose handler runs only if the caller's token has the permissions in `needs`."""
 
     CALLERS = AllowedCallers.AUTHORIZED
+    IS_WRITE: ClassVar[bool] = False
+    """Whether the call has an effect, so that it must not be denied after its handler has run."""
 
     def needs(self) -> Iterable[RequiredAccess]:
         """Return the ACL permissions that the request requires. The default is `acl:write`."""
@@ -72,7 +74,7 @@ class Caller(Protocol):
         """Record that the caller was denied `need`, and return the error message.
 
         Raises:
-            RpcError: This server has restarted without a leader, so another one must decide.
+            RpcError: This server has not caught up since its start, so another must decide.
         """
 
 

@@ -166,6 +166,8 @@ class AclReplicationEndpoint:
             raise RpcError(ErrorCode.REFUSED, f"{request.METHOD}: unknown record kind")
         await self._check(request.secret)
         part = await for_rpc(self._access.wait(lambda _: True, wait_s=0.0))
+        # Catching up with the leader may have revoked the token.
+        await self._check(request.secret)
         found = [part.find(kind, id_) for kind, id_ in request.keys]
         return [
             encode_record(record) for record in found if record is not None and is_global(record)

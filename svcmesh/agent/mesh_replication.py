@@ -101,14 +101,18 @@ class PrimaryMesh:
             raise RpcError(ErrorCode.UNSIGNED, str(error)) from error
         wait_s = min(WAIT_S, wait_limit_s(timeout_s))
         await wait_for(self._store, lambda table: table.revision != revision, wait_s=wait_s)
-        return await packed_update(self._store, revision)
+        update = await packed_update(self._store, revision)
+        # The token may have been revoked during any of these waits.
+        await self._check(request.secret)
+        return update
 
     async def _certify(self, request: SignIntermediate, _: float) -> str:
         await self._check(request.secret)
         from svcmesh.mesh.certificates import certify_authority
 
-        # A follower may not have applied the latest CA rotation yet.
+        # A follower may not have applied the latest CA rotation, or the token's revocation.
         await for_rpc(self._store.read())
+        await self._check(request.secret)
         try:
             authority = await self._endpoint.authority()
             return certify_authority(

@@ -83,6 +83,11 @@ class _Caller:
         await self._resolver.catch_up(self._token)
         return await self.authorizer()
 
+    async def is_outdated(self) -> bool:
+        """Return whether catching up with the leader has changed the token since `authorizer`."""
+        assert self._resolved is not None
+        return await self._resolver.is_outdated(self._token, self._resolved)
+
     def check(self, need: RequiredAccess | None) -> None:
         if need is not None:
             raise RpcError(ErrorCode.REFUSED, self.record_denial(need))
@@ -115,9 +120,13 @@ async def _handle_untrusted(
         if isinstance(request, SelfAuthorizingRpc):
             return await method.handler(request, timeout_s, caller)
         assert isinstance(request, AuthorizedRpc)
+        must_confirm = resolver.is_provisional() and not request.IS_WRITE
         if request.missing(await caller.authorizer()) is not None:
             caller.check(request.missing(await caller.current_authorizer()))
-        return await method.handler(request, timeout_s)
+        response = await method.handler(request, timeout_s)
+        if must_confirm and await caller.is_outdated():
+            caller.check(request.missing(await caller.authorizer()))
+        return response
 
     if not resolver.asks_others:
         return await authorize_and_call()

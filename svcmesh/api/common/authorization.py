@@ -44,6 +44,13 @@ HiddenTargetCheck = Callable[[Call, Authorizer], RequiredAccess | None]
 """Returns the read permission that a token lacks for the requested object, or None."""
 
 
+class TokenChangedError(ApiError):
+    """A read was authorized by rules that turned out to be outdated. It can be repeated."""
+
+    def __init__(self) -> None:
+        super().__init__(500, "The ACL token changed while this server was catching up: try again")
+
+
 class AuthRequirement(Enum):
     """The level of authentication and authorization that an endpoint requires."""
 
@@ -98,6 +105,7 @@ class RequestAuth:
         "_permission",
         "gives_token",
         "is_resolved",
+        "provisional_token",
         "resolver",
         "result_filter",
         "secret",
@@ -119,6 +127,8 @@ class RequestAuth:
         self.result_filter = ResultFilter(UNRESOLVED_TOKEN.authorizer)
         self.is_resolved = True
         """False if the token could not be resolved and the handler runs without authorization."""
+        self.provisional_token: ResolvedToken | None = None
+        """The token as first authorized, if this server had not caught up with a leader then."""
 
     def authorize(self, call: Call, token: ResolvedToken) -> None:
         """Authorize the request with `token`, and set up its result filter.
@@ -127,6 +137,8 @@ class RequestAuth:
             ApiError: 403 if the endpoint's permission check fails.
         """
         self.token, self.result_filter = token, ResultFilter(token.authorizer)
+        if self.resolver.is_provisional() and self.provisional_token is None:
+            self.provisional_token = token
         if self._permission.check is not None:
             self._permission.check(call)
         if self._permission.resources:
@@ -192,7 +204,7 @@ class RequestAuth:
 def _is_lookup(call: Call) -> bool:
     """Return True for catalog and health reads, and for the execution of a prepared query."""
     path = call.route.path
-    is_execution = path == "/v1/query/" and call.rest.endswith("/execute")
+    is_execution = path == "/v1/query/" and f"/{call.rest}".endswith("/execute")
     return call.request.method == "GET" and (is_execution or path.startswith(LOOKUP_PATHS))
 
 
@@ -232,6 +244,22 @@ async def reauthorize(call: Call) -> None:
     """
     if call.identity is not None:
         await call.identity.resolve(call)
+
+
+async def confirm_token(call: Call) -> None:
+    """After a read, check a token that was accepted before this server had caught up.
+
+    `reauthorize` is not enough, because it does not repeat the checks inside the handler.
+
+    Raises:
+        TokenChangedError: The token was changed or deleted, perhaps before the data was written.
+    """
+    auth = call.identity
+    if auth is None or auth.provisional_token is None:
+        return
+    of_agent = call.route.path.startswith(AGENT_PATHS)
+    if await auth.resolver.is_outdated(auth.secret, auth.provisional_token, of_agent=of_agent):
+        raise TokenChangedError
 
 
 def is_still_authorized(call: Call) -> bool:

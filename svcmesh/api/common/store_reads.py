@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 from urllib.parse import quote
 
-from svcmesh.api.common.authorization import reauthorize
+from svcmesh.api.common.authorization import confirm_token, reauthorize
 from svcmesh.api.common.parameters import ReadOptions, read_options
 from svcmesh.api.common.readiness import contact_headers
 from svcmesh.api.components import Call
@@ -77,6 +77,8 @@ async def query_store(call: Call, query: Query[T]) -> tuple[ReadResult[T], dict[
     )
     if options.index:
         await reauthorize(call)
+    # The middleware does not do this for a transaction, which it cannot tell from a write.
+    await confirm_token(call)
     headers = {
         **JSON_HEADERS,
         "X-Consul-Effective-Consistency": options.consistency,

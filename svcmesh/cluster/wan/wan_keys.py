@@ -41,6 +41,7 @@ class KeyChange(AuthorizedRpc[PackedKeyReport | None], frozen=True):
     """A keyring operation for all servers. The response is None if there was nothing to do."""
 
     METHOD = "wan.keys"
+    IS_WRITE = True
 
     operation: KeyOperation
     key: bytes

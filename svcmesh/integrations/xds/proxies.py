@@ -104,6 +104,11 @@ class Proxies:
         """The polling interval for changes without notifications; None if none is needed."""
         return self._instances.poll_interval_s
 
+    @property
+    def has_provisional_tokens(self) -> bool:
+        """Whether this is a server that may learn of revocations while it loads the mesh state."""
+        return self._resolver is not None and self._resolver.is_provisional()
+
     async def close(self) -> None:
         """Stop all mesh streams."""
         await self._tasks.cancel_all()
@@ -162,7 +167,10 @@ class Proxies:
             SvcmeshError: There is no CA yet, or the token may not read the service's intentions.
         """
         token = "" if self._resolver is None else self._resolver.tokens.default
+        was_provisional = self.has_provisional_tokens
         table = await self.mesh.known.use(service, token)
+        if self._resolver is not None and was_provisional:
+            await self._resolver.default.refresh()
         authority = table.authority
         if authority is None:
             raise SvcmeshError("the service mesh has no certificate authority yet")
@@ -333,12 +341,11 @@ class SidecarBuilder:
         record = self._proxies.find(self._proxy_id)
         if record is None:
             raise CallError(PERMISSION_DENIED, f"proxy {self._proxy_id} is no longer registered")
-        try:
-            await self._proxies.check(record.stands_for, token)
-        except CallError as error:
-            self._proxies.failures.note_denied(self._proxy_id, str(error))
-            raise
-        self._proxies.failures.note_authorized(self._proxy_id)
+        was_provisional = self._proxies.has_provisional_tokens
+        await self._authorize(record, token)
+        if was_provisional:
+            await self._proxies.mesh.known.use(record.stands_for, token)
+            await self._authorize(record, token)
         leaves = self._proxies.mesh.leaves
         leaf = leaves.get(record.stands_for)
         if leaf is None or self._inputs is None or leaf.index != self._inputs.leaf.index:
@@ -351,6 +358,14 @@ class SidecarBuilder:
             self._log_ignored(sidecar)
             self._resources, self._inputs = self._build(inputs), inputs
         return self._resources
+
+    async def _authorize(self, record: MeshServiceRecord, token: str) -> None:
+        try:
+            await self._proxies.check(record.stands_for, token)
+        except CallError as error:
+            self._proxies.failures.note_denied(self._proxy_id, str(error))
+            raise
+        self._proxies.failures.note_authorized(self._proxy_id)
 
     def _log_ignored(self, sidecar: Sidecar) -> None:
         if (ignored := sidecar.ignored_settings) != self._ignored:

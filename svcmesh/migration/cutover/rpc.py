@@ -98,6 +98,8 @@ class RollbackRpc(AuthorizedRpc[Result], _CoordinatorRpc[Result], frozen=True):
 
 
 class BeginRollback(RollbackRpc[Progress], frozen=True, tag="begin"):
+    IS_WRITE = True
+
     options: CutoverRequest
     hops: int
 

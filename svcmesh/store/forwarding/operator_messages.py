@@ -4,7 +4,7 @@ All share one method. A request is [tag, arguments, hops], and a response is a m
 """
 
 from collections.abc import Iterable
-from typing import ClassVar, Self
+from typing import Self
 
 from msgspec import Struct
 
@@ -70,7 +70,7 @@ class RaftOperation(AuthorizedRpc[Result], frozen=True):
     """A command for the leader, which requires `operator:read` or `operator:write`."""
 
     METHOD = "raft.operate"
-    IS_WRITE: ClassVar[bool] = True
+    IS_WRITE = True
 
     @classmethod
     def from_body_untrusted(cls, body: object) -> Self:

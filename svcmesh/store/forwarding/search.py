@@ -97,8 +97,10 @@ class StoreSearch:
         return StoreFound([match for _, _, match in best.ranked()], best.totals)
 
     async def _handle(self, request: SearchRequest, _: float, caller: Caller | None) -> StoreFound:
-        authorizer = EVERYTHING if caller is None else await caller.authorizer()
         assert self._server is not None
+        # Wait first, so that the token is not from an older state than the results.
+        await for_rpc(wait_until_current(self._server, ConsistencyMode.STALE))
+        authorizer = EVERYTHING if caller is None else await caller.authorizer()
         return await for_rpc(self._find(self._server, request, authorizer))
 
 

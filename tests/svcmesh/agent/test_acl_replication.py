@@ -212,7 +212,8 @@ async def test_primary_denies_a_token_without_acl_write_before_it_waits(state, r
     assert bool(caplog.records) is (state != "unavailable")
 
 
-async def test_token_that_is_revoked_during_the_wait_gets_no_digests() -> None:
+@pytest.mark.parametrize("rpc", [ListDigests("t", 0, 1.0), FetchRecords("t", [])])
+async def test_token_that_is_revoked_during_the_wait_gets_nothing(rpc) -> None:
     tokens = Tokens({"t": "acl:w"})
 
     async def wait(*_: object, wait_s: float) -> AclComponent:
@@ -221,7 +222,7 @@ async def test_token_that_is_revoked_during_the_wait_gets_no_digests() -> None:
 
     endpoint = AclReplicationEndpoint(Mock(wait=wait), resolver_for(tokens))
     with pytest.raises(RpcError, match="ACL not found"):
-        await endpoint.digests(ListDigests("t", 0, 1.0), 10.0)
+        await handler_of(endpoint.methods, rpc.METHOD)(rpc.body(), 10.0)
 
 
 async def test_primary_returns_only_global_records_that_exist() -> None:
@@ -287,7 +288,9 @@ ROOT = Token("root", "root-secret", policies=(GLOBAL_MANAGEMENT,))
 
 def is_replicated(secondary, replication_secret):
     """Return whether a new server with the secondary's snapshot counts it as replicated."""
-    store, resolver = Mock(tokens=secondary.part.copy()), make_resolver(replication_secret)
+    restored = Datacenter().part
+    restored.restore(secondary.part.snapshot_header())
+    store, resolver = Mock(tokens=restored), make_resolver(replication_secret)
     return not AclReplicator(store, Mock(), resolver, primary="dc1").explain_missing_replica()
 
 

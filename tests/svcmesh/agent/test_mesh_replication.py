@@ -201,6 +201,15 @@ async def test_primary_neither_shares_records_nor_signs_without_operator_write(s
             await handler_of(methods, request.METHOD)(request.body(), 1.0)
 
 
+@pytest.mark.parametrize("rpc", [PollPrimaryMesh("t", -1, 0), SignIntermediate("t", "dc2", b"")])
+async def test_token_that_is_revoked_while_the_primary_catches_up_gets_nothing(rpc) -> None:
+    tokens, store = Tokens({"t": "operator:w"}), FakeMeshStore(FakeStoreParts())
+    store.read = AsyncMock(side_effect=tokens.by_secret.clear)
+    methods = PrimaryMesh(store, AsyncMock(), resolver_for(tokens)).methods
+    with pytest.raises(RpcError, match="ACL not found"):
+        await handler_of(methods, rpc.METHOD)(rpc.body(), 1.0)
+
+
 @pytest.mark.parametrize("timeout_s", [20.0, 10 * WAIT_S])
 def test_poll_without_a_change_blocks_for_a_bounded_time(timeout_s: float) -> None:
     async def main() -> None:

@@ -1,0 +1,239 @@
+"""What each interface gives a token that a restarted server accepts before it has caught up."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+from svcmesh.acl.authorizer import AccessLevel, Resource
+from svcmesh.acl.rpc_methods import AuthorizedRpc
+from svcmesh.agent.rpc_authorization import authorized_methods
+from svcmesh.api.common.authorization import require
+from svcmesh.api.common.endpoints import DcForwarding
+from svcmesh.api.common.permissions import KNOWN
+from svcmesh.errors import SvcmeshError
+from svcmesh.integrations.xds.proxies import Proxies
+from svcmesh.net.http.messages import ApiError, Response, Stream
+from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc.token_context import TOKEN
+from svcmesh.store.forwarding.search import SearchRequest, StoreSearch
+from svcmesh.store.state.commands import KvSet
+from tests.builders import new_acl_resolver
+from tests.svcmesh.api.acl_fakes import agent_with_acls, external
+from tests.svcmesh.api.direct import DirectApi
+from tests.svcmesh.integrations.xds.test_proxies import Envoy, connected, register
+from tests.svcmesh.store.restarted import create, delete, narrow, restarted
+from tests.virtual import in_virtual_time
+
+SECRET = Envoy().token
+UNRELATED = create("other")
+with_each_change = pytest.mark.parametrize(
+    "change", [delete(SECRET), narrow(SECRET, 1), UNRELATED], ids=["deleted", "narrowed", "kept"]
+)
+
+
+@asynccontextmanager
+async def restarted_agent(acl="", **resolver_options):
+    """Yield a server that accepts `SECRET` from its commit hint, and its agent."""
+    async with restarted(committed=[create(SECRET)]) as server:
+        agent = agent_with_acls(server.source, acl)
+        agent.acl_resolver = new_acl_resolver(
+            agent.acl_resolver.tokens,
+            server.source,
+            node_name="n1",
+            is_provisional=lambda: server.consensus.is_catching_up,
+            provisional=server.source,
+            **resolver_options,
+        )
+        await server.hinted_acls.settle()
+        yield server, agent
+
+
+def catch_up_before(owner, name, server, change):
+    """Make the method `name` of `owner` wait until the server has caught up with `change`."""
+    method = getattr(owner, name)
+
+    async def delayed(*args, **options):
+        await server.catch_up(change)
+        return await method(*args, **options)
+
+    setattr(owner, name, delayed)
+
+
+async def status_of(agent, wait, *, method="GET", path="/test", token=SECRET):
+    """Request an endpoint that checks a permission itself, and then awaits `wait`."""
+
+    async def handler(call):
+        require(call, Resource.NODE, AccessLevel.READ)
+        return await wait() or Response(b"", {})
+
+    api = DirectApi(agent)
+    api.endpoints.add(method, path, handler, KNOWN, DcForwarding.LOCAL)
+    return (await api.call(method, path, token=token)).status
+
+
+@with_each_change
+@pytest.mark.parametrize("method", ["GET", "PUT"])
+@in_virtual_time
+async def test_only_a_read_is_authorized_again(change, method):
+    async with restarted_agent() as (server, agent):
+        status = await status_of(agent, lambda: server.catch_up(change), method=method)
+        assert status == (200 if method == "PUT" or change is UNRELATED else 403)
+
+
+@with_each_change
+@in_virtual_time
+async def test_error_is_withheld_like_data(change):
+    async def not_found():
+        await server.catch_up(change)
+        raise ApiError(404, "not found")
+
+    async with restarted_agent() as (server, agent):
+        assert await status_of(agent, not_found) == (404 if change is UNRELATED else 403)
+
+
+@with_each_change
+@in_virtual_time
+async def test_read_that_ends_before_the_server_has_caught_up_is_checked_against_its_log(change):
+    async def hear_leader():
+        server.hear_leader(change)
+
+    async with restarted_agent() as (server, agent):
+        assert await status_of(agent, hear_leader) == (200 if change is UNRELATED else 500)
+
+
+@in_virtual_time
+async def test_withheld_stream_is_closed():
+    async def chunks():
+        yield b"secret"
+
+    async def stream():
+        await server.catch_up(delete(SECRET))
+        return Stream(body, {})
+
+    body = chunks()
+    async with restarted_agent() as (server, agent):
+        assert await status_of(agent, stream) == 403
+    assert [chunk async for chunk in body] == []
+
+
+@pytest.mark.parametrize(
+    ("acl", "token", "is_lenient"),
+    [
+        ('tokens { agent_master = "own" }', "own", False),
+        (f'tokens {{ agent_master = "{SECRET}" }}', SECRET, False),
+        ("", "unknown", True),
+    ],
+)
+@in_virtual_time
+async def test_permissions_from_outside_the_store_do_not_count_as_a_change(acl, token, is_lenient):
+    async with restarted_agent(acl, is_lenient=lambda: is_lenient) as (_, agent):
+        status = status_of(agent, lambda: asyncio.sleep(0), path="/v1/agent/test", token=token)
+        assert await status == 200
+
+
+@with_each_change
+@in_virtual_time
+async def test_read_only_transaction_is_authorized_again(change):
+    async with restarted_agent() as (server, agent):
+        catch_up_before(agent.store.service, "query", server, change)
+        body = [{"KV": {"Verb": "get-tree", "Key": "a"}}]
+        response = await DirectApi(agent).call("PUT", "/v1/txn", body, token=SECRET)
+        assert response.status == (200 if change is UNRELATED else 500)
+
+
+@with_each_change
+@in_virtual_time
+async def test_verdict_on_a_connection_is_authorized_again(change):
+    async with restarted_agent() as (server, agent):
+        uri = (await agent.mesh.offer.authority()).uri_of("dc1", "api")
+        catch_up_before(agent.mesh.known, "use", server, change)
+        path, body = "/v1/agent/connect/authorize", {"Target": "web", "ClientCertURI": uri}
+        response = await DirectApi(agent).call("POST", path, body, token=SECRET)
+        assert response.status == (200 if change is UNRELATED else 403)
+
+
+class Read(AuthorizedRpc[str], frozen=True):
+    METHOD = "test"
+
+
+class Write(Read, frozen=True):
+    IS_WRITE = True
+
+
+async def call_rpc(agent, methods, request):
+    """Return the response, or the code of the error."""
+    TOKEN.set(SECRET)
+    handler = authorized_methods(methods, agent.acl_resolver).calls[request.METHOD]
+    try:
+        return await handler(request.body(), 1.0)
+    except RpcError as error:
+        return error.code
+
+
+@with_each_change
+@pytest.mark.parametrize("kind", [Read, Write])
+@in_virtual_time
+async def test_only_a_reading_rpc_is_authorized_again(change, kind):
+    async def handler(*_):
+        await server.catch_up(change)
+        return "data"
+
+    async with restarted_agent() as (server, agent):
+        response = await call_rpc(agent, kind.handled_by(handler), kind())
+        assert response == ("data" if kind is Write or change is UNRELATED else "refused")
+
+
+@with_each_change
+@in_virtual_time
+async def test_search_rpc_uses_the_token_of_the_state_that_it_searches(change):
+    async with restarted_agent() as (server, agent):
+        server.is_loaded = False
+        methods, request = StoreSearch(None, server).methods, SearchRequest(("later",), 5)
+        found, _ = await asyncio.gather(
+            call_rpc(agent, methods, request), server.catch_up(change, KvSet("later", b"", 0))
+        )
+        assert ("later" in str(found)) is (change is UNRELATED)
+
+
+@with_each_change
+@in_virtual_time
+async def test_sidecar_is_authorized_again(change):
+    async with restarted_agent() as (server, agent):
+        await register(agent)
+        catch_up_before(agent.mesh.known, "use", server, change)
+        with connected(agent) as envoy:
+            await asyncio.sleep(1)
+            assert bool(envoy.has) is (change is UNRELATED)
+
+
+@in_virtual_time
+async def test_proxyless_service_is_authorized_again():
+    async with restarted_agent(f'tokens {{ default = "{SECRET}" }}') as (server, agent):
+        await agent.mesh.offer.authority()
+        await agent.acl_resolver.refresh()
+        proxies = Proxies(None, agent.view, agent.mesh, agent.acl_resolver, None, node_name="n1")
+        assert await proxies.grpc_inputs("web")
+        catch_up_before(agent.mesh.known, "use", server, delete(SECRET))
+        with pytest.raises(SvcmeshError, match="may not read the intentions"):
+            await proxies.grpc_inputs("web")
+
+
+@in_virtual_time
+async def test_lagging_server_serves_only_lookups():
+    lookups = ["GET catalog/services", "GET health/service/web", "GET query/web/execute"]
+    others = ["PUT catalog/register", "GET query/web/explain", "GET kv/a/execute", "GET agent/self"]
+    async with restarted_agent(f'tokens {{ default = "{SECRET}" }}') as (server, agent):
+        external(agent, "host", "web")
+        await agent.queries.create({"Name": "web", "Service": {"Service": "web"}})
+        server.hear_leader()
+        api, resolver = DirectApi(agent), agent.acl_resolver
+        for request in lookups + others:
+            method, path = request.split()
+            response = await api.call(method, f"/v1/{path}")
+            assert response.status == (200 if request in lookups else 500), request
+
+        await resolver.refresh()
+        assert resolver.dns.token == await resolver.find_accessor_for_lookup(f"of-{SECRET}")
+        # These two can register Docker containers and Kubernetes services.
+        assert resolver.default.token is resolver.agent.token is None
