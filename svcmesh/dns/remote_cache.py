@@ -227,7 +227,8 @@ class NameCache(Generic[R]):
             if self._entries.get(key) is not entry:
                 return
             if wait_s and not entry.instance_count and entry.version == version:
-                # A server of 1.8.0 does not watch an empty name, and so responds without waiting.
+                # Some empty results do not block: that of `PROBE_SERVICE`, or one from Consul
+                # without an index. Repeating the request at once would be a busy loop.
                 await asyncio.sleep(sent_at + FRESH_S - self._loop.time())
         entry.watch_task = None
         self._watched.discard(key)

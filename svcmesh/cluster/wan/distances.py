@@ -22,7 +22,7 @@ Distances = Annotated[dict[str, Annotated[float, Meta(ge=0)]], Meta(max_length=D
 
 
 class ListDistances(Rpc[Distances], frozen=True):
-    """Asks a local server for the distances to the other datacenters. New in 1.9.0."""
+    """Asks a local server for the distances to the other datacenters."""
 
     METHOD = "wan.distances"
     CALLERS = AllowedCallers.ALL

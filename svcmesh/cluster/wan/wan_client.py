@@ -96,8 +96,7 @@ class WanViaServers(_NonMember):
         super().__init__(datacenter, lan, "Must be a server to join WAN cluster")
         self._calls = calls
         self._places = [DcPlace(datacenter, ())]
-        self._distances: Distances | None = None
-        """None until a server has sent them, which those before 1.9.0 cannot."""
+        self._distances: Distances = {}
         self.knows_datacenters = False
         """Whether a server has listed the datacenters."""
 
@@ -116,9 +115,9 @@ class WanViaServers(_NonMember):
         found, distances = await asyncio.gather(self.places(), self._query(ListDistances()))
         if distances is not None:
             # A server that has just restarted lacks some.
-            known = (self._distances or {}) | distances
+            known = self._distances | distances
             self._distances = {one.name: known[one.name] for one in found if one.name in known}
-        return found if self._distances is None else by_distance(found, self._distances)
+        return by_distance(found, self._distances)
 
     async def services(self) -> list[GlobalService] | None:
         """Fetch the services of all datacenters. Return None if no server responds."""

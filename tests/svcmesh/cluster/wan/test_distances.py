@@ -49,7 +49,7 @@ def test_nearest_are_followed_by_those_of_unknown_distance(count, unreachable, e
 
 async def test_client_keeps_the_distances_that_its_server_lacks():
     responses = [
-        RpcError(ErrorCode.UNKNOWN_METHOD, "a server of 1.8.0"),
+        RpcError(ErrorCode.OVERLOADED, "too many concurrent RPC calls"),
         {"dc2": 0.1},
         {"dc3": 0.2},
         {"dc3": 0.05},
@@ -65,7 +65,7 @@ async def test_client_keeps_the_distances_that_its_server_lacks():
     wan = WanViaServers("dc1", Mock(), Mock(call=call, watchdog=IdleWatchdog()))
     wan.servers = lambda _: [SimpleNamespace(address=("server", 8300))]
     assert [OtherDatacenters.of(await wan.places_by_distance()) for _ in range(4)] == [
-        (["dc3", "dc2"], []),
+        ([], ["dc3", "dc2"]),
         (["dc2"], ["dc3"]),
         (["dc2", "dc3"], []),
         (["dc3", "dc2"], []),
