@@ -68,7 +68,7 @@ class DatacenterLearner:
 
         Args:
             calls: This server's RPC connections.
-            others: Returns the RPC addresses of the other live servers of this datacenter.
+            others: Returns the RPC addresses of the other live local servers with a WAN port.
             add_peers: Makes the WAN pool remember and dial the servers of other datacenters.
             add_claims: Receives `WanPeers.contested`.
         """

@@ -9,7 +9,12 @@ from math import inf
 from typing import Final
 from zlib import crc32
 
-from svcmesh.cluster.wan.errors import NoPathError, NoServersError, UnreachableError
+from svcmesh.cluster.wan.errors import (
+    LocalServersError,
+    NoPathError,
+    NoServersError,
+    UnreachableError,
+)
 from svcmesh.cluster.wan.server_failures import ServerAddress
 from svcmesh.cluster.wan.topology import SERVERS_MAX, DcServer, Topology
 from svcmesh.lib.loop.bounded_dict import BoundedDict
@@ -29,11 +34,13 @@ class Router:
         node_name: str,
         own_servers: Callable[[], Sequence[Address]],
         lost_servers: Callable[[], Sequence[Address]] = tuple,
+        servers_in_wan: Callable[[], Sequence[Address]],
         topology: Topology | None,
     ) -> None:
         """See `DatacenterRpc` for the parameters. `datacenter` is in lower case."""
         self._datacenter, self._node_name = datacenter, node_name
         self._own_servers, self._lost_servers, self._topology = own_servers, lost_servers, topology
+        self._servers_in_wan = servers_in_wan
         self.is_client: Final = topology is None
         self._listed: BoundedDict[ServerAddress, DcServer] = BoundedDict(SERVERS_MAX)
         """The state of each remote server when `next_hops` last returned it."""
@@ -46,13 +53,11 @@ class Router:
 
         Raises:
             NoPathError: On a server, the datacenter is unknown or is the local one.
-            UnreachableError: No local server is known, or the WAN join is still pending.
+            UnreachableError: No local server can forward it, or the WAN join is still pending.
         """
-        if self._topology is None:
-            if not (addresses := self._own_servers()):
-                raise NoServersError
-            return self._with_path_first(self._local_hops(addresses), datacenter.lower())
         wanted = datacenter.lower()
+        if self._topology is None:
+            return self._with_path_first(self._local_hops(self._forwarders(wanted)), wanted)
         if wanted == self._datacenter:
             raise NoPathError
         servers = self._topology.servers(wanted)
@@ -61,6 +66,16 @@ class Router:
         found = {ServerAddress(server.address, wanted): server for server in servers}
         self._listed.update(found)
         return list(found)
+
+    def _forwarders(self, datacenter: str) -> Sequence[Address]:
+        """Return the live local servers that can take a request for `datacenter`."""
+        if not (addresses := self._own_servers()):
+            raise NoServersError
+        if datacenter != self._datacenter and (in_wan := self._servers_in_wan()):
+            addresses = [address for address in addresses if address in in_wan]
+        if not addresses:
+            raise LocalServersError
+        return addresses
 
     def note_no_path(self, to: ServerAddress, datacenter: str) -> None:
         """Record that the local server `to` could not reach `datacenter`."""

@@ -18,9 +18,11 @@ from svcmesh.cluster.lan.tags import (
     NO_STORE_TAG,
     STORE_TAG,
     StoreTag,
+    is_consul_server,
     is_server,
     is_too_old,
     port_of,
+    server_port,
 )
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import AllowedCallers, Rpc
@@ -110,6 +112,21 @@ def dc_server(
         store=StoreTag.unpack(tags.get(STORE_TAG, "")),
         is_too_old=is_too_old(tags.get("svcmesh", "")),
     )
+
+
+def servers_in_wan(lan_servers: Iterable[Member]) -> list[tuple[str, int]]:
+    """Return the RPC addresses of the local svcmesh servers with a WAN port, even failed ones.
+
+    While there are any, no other server is asked about remote datacenters, because it would report
+    that they do not exist.
+    """
+    return [
+        (one.address.host, server_port(one.tags))
+        for one in lan_servers
+        if "wan_join_port" in one.tags
+        and one.status is not MemberStatus.LEFT
+        and not is_consul_server(one.tags)
+    ]
 
 
 def wan_servers(

@@ -1,7 +1,7 @@
 """WAN information for agents that are not in the WAN pool.
 
 A client agent queries a local server. A server with WAN gossip disabled knows only its own
-datacenter.
+datacenter, and queries another server for the datacenters to fail over to.
 """
 
 import asyncio
@@ -24,6 +24,7 @@ from svcmesh.cluster.wan.topology import (
     dc_server,
     nearest_first,
     places,
+    servers_in_wan,
 )
 from svcmesh.cluster.wan.wan_keys import (
     ChangeKeys,
@@ -97,8 +98,12 @@ class WanViaServers(_NonMember):
         self._calls = calls
         self._places = [DcPlace(datacenter, ())]
         self._distances: Distances = {}
-        self.knows_datacenters = False
+        self._has_list = False
+
+    @property
+    def knows_datacenters(self) -> bool:
         """Whether a server has listed the datacenters."""
+        return self._has_list
 
     def datacenters(self) -> list[str]:
         """Return the datacenters from the latest server response, the local one first."""
@@ -107,7 +112,7 @@ class WanViaServers(_NonMember):
     async def places(self) -> list[DcPlace]:
         """Fetch all datacenters' server coordinates. Return cached ones if no server responds."""
         if found := await self._query(ListPlaces()):
-            self._places, self.knows_datacenters = found, True
+            self._places, self._has_list = found, True
         return self._places
 
     async def places_by_distance(self) -> list[DcPlace]:
@@ -138,8 +143,23 @@ class WanViaServers(_NonMember):
             return None
 
     def _servers_to_ask(self) -> list[Address]:
-        nearest = (server.address for server in self.servers(self._datacenter))
+        nearest = [server.address for server in self.servers(self._datacenter)]
+        if in_wan := servers_in_wan(self._lan.servers):
+            nearest = [address for address in nearest if address in in_wan]
         return self._calls.watchdog.responsive_first(nearest)[:ASKED_MAX]
+
+
+class WanViaOtherServers(WanViaServers):
+    """The datacenters that a server without a WAN port fails over to, through the other servers."""
+
+    @property
+    def knows_datacenters(self) -> bool:
+        return super().knows_datacenters or not servers_in_wan(self._lan.servers)
+
+    async def places_by_distance(self) -> list[DcPlace]:
+        if not servers_in_wan(self._lan.servers):
+            return [DcPlace(self._datacenter, ())]
+        return await super().places_by_distance()
 
 
 class WanDisabled(_NonMember):
@@ -162,9 +182,6 @@ class WanDisabled(_NonMember):
     async def places(self) -> list[DcPlace]:
         """Return the LAN coordinates of the local datacenter's servers."""
         return places(self.servers(self._datacenter), [self._datacenter])
-
-    async def places_by_distance(self) -> list[DcPlace]:
-        return await self.places()
 
     def distances(self) -> Distances:
         return {}

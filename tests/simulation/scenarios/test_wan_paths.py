@@ -44,6 +44,30 @@ def test_server_without_wan_gossip_reads_through_another_server(cluster):
 
 
 @pytest.mark.slow
+def test_server_without_wan_gossip_does_not_turn_failover_off(cluster):
+    def answers(*agents):
+        return [one.dns(name) for one in agents for name in ("db.service", "db.query")]
+
+    s1, s2, c1, t1 = nodes = cluster.add("s1 s2 c1 t1")
+    s2.settings |= {"ports": {"serf_wan": -1}, "retry_join_wan": []}
+    cluster.launch(nodes)
+    t1.register("db", 80)
+    s1.put("routing/db", {"NearestN": 1})
+    s1.post("query", {"Name": "db", "Service": {"Service": "db", "Failover": {"NearestN": 1}}})
+    cluster.advance(3)
+    assert answers(s1, s2, c1) == [("NOERROR", [80])] * 6
+    assert c1.dns("db.service.typo") == s2.dns("db.service.typo") == ("NXDOMAIN", [])
+
+    s1.kill()
+    for _ in cluster.during(20, every_s=5):
+        assert ("NXDOMAIN", []) not in answers(s2, c1)
+
+    s1.settings |= {"ports": {"serf_wan": -1}, "retry_join_wan": []}
+    s1.start()
+    cluster.wait_until(lambda: answers(s1, s2, c1) == [("NXDOMAIN", [])] * 6)
+
+
+@pytest.mark.slow
 def test_tunnel_that_drops_large_packets_works_or_doctor_names_its_mtu(cluster):
     network.wan_mtu = 1228
     s1, *_, t1 = cluster.start("s1 s2 s3 t1", secure=True)

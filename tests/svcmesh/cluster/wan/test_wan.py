@@ -105,7 +105,7 @@ async def test_new_server_calls_no_datacenter_unknown_before_it_has_asked_the_ot
 ) -> None:
     for component in ("PoolKeyring", "GossipPool", "SummaryRuntime"):
         monkeypatch.setattr(wan, component, MagicMock())
-    other = member("s2", role="consul", svcmesh="1.2.0")
+    other = member("s2", role="consul", svcmesh="1.2.0", wan_join_port="8302")
     lan = MagicMock(servers=[member("s1", role="consul", svcmesh="1"), *[other] * has_other_server])
     config, state = MagicMock(node_name="s1", datacenter="dc1"), MagicMock(known_peers=[])
     catalog = MagicMock(readiness=Readiness(Sync.COMPLETE if is_synced else Sync.SYNCING))

@@ -1,5 +1,6 @@
 """A client agent's list of datacenters, which it fetches from a server."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, MagicMock, Mock
@@ -7,6 +8,7 @@ from unittest.mock import AsyncMock, MagicMock, Mock
 import pytest
 
 from gossip import KeyOperation
+from gossip.serf.events import MemberStatus
 from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
 from svcmesh.cluster.wan.topology import DcPlace, ListPlaces
 from svcmesh.cluster.wan.wan_client import ASKED_MAX, WanDisabled, WanViaServers, offered
@@ -95,3 +97,22 @@ async def test_global_services_are_filtered_by_the_callers_token() -> None:
     caller = Mock(authorizer=AsyncMock(return_value=authorizer))
     handle = offered(server)[ListGlobalServices.METHOD].handler
     assert await handle(ListGlobalServices(), 1.0, caller) == [("web", ())]
+
+
+@pytest.mark.parametrize(
+    ("status", "tags", "is_in_wan"),
+    [
+        (MemberStatus.ALIVE, {"svcmesh": "1.10.0", "wan_join_port": "8302"}, True),
+        (MemberStatus.FAILED, {"svcmesh": "1.10.0", "wan_join_port": "8302"}, True),
+        (MemberStatus.LEFT, {"svcmesh": "1.10.0", "wan_join_port": "8302"}, False),
+        (MemberStatus.ALIVE, {"svcmesh": "1.10.0"}, False),
+        (MemberStatus.ALIVE, {"wan_join_port": "8302"}, False),
+    ],
+)
+async def test_server_without_a_wan_port_is_asked_only_if_none_has_one(status, tags, is_in_wan):
+    lan, call = lan_with(1), AsyncMock(side_effect=RpcRefusedError("down"))
+    other = member("other", role="consul", port="9300", dc="dc1", **tags)
+    lan.servers.append(replace(other, status=status))
+    await WanViaServers("dc1", lan, MagicMock(call=call, watchdog=IdleWatchdog())).places()
+    ports = {one.args[0][1] for one in call.call_args_list}
+    assert (ports == {9300}) == is_in_wan

@@ -181,7 +181,12 @@ async def test_starting_server_waits_briefly_for_an_expected_datacenter(
 @virtual_time
 @pytest.mark.parametrize(
     ("other", "is_learning"),
-    [(server("b"), True), (server("b", FAILED), False), (server("b", svcmesh=None), False)],
+    [
+        (server("b", wan_join_port="8302"), True),
+        (server("b"), False),
+        (server("b", FAILED, wan_join_port="8302"), False),
+        (server("b", svcmesh=None, wan_join_port="8302"), False),
+    ],
 )
 async def test_list_of_datacenters_waits_for_the_other_live_svcmesh_servers(other, is_learning):
     agent = await Server(knowing("x.dc2")).start_wan(wan_server("x.dc2"))
@@ -199,7 +204,7 @@ async def test_datacenters_that_another_server_lists_are_saved_and_passed_on(has
     agent, peers = await Server().start_wan(), [("x.dc2", "10.0.2.1", 8302)]
     agent.calls.call.side_effect = [WanPeers(peers, True, has_seen_others)]
     await asyncio.sleep(1)
-    agent.gossip.see(server("b"))
+    agent.gossip.see(server("b", wan_join_port="8302"))
     await asyncio.sleep(1)
     assert await agent.listed_peers() == WanPeers(peers, has_seen_others, has_seen_others)
     agent.wan_state.note_change.assert_called()
