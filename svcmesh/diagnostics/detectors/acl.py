@@ -53,6 +53,8 @@ class AclFacts(Struct, frozen=True, kw_only=True):
     """On a server, the IDs of the unexpired join tokens that were created for an earlier CA."""
     is_only_server: bool = False
     """True if this agent is a server that has no other server to join."""
+    withholds_tokens: bool = False
+    """True if this agent is a server that calls other datacenters without TLS."""
 
 
 def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> Iterator[Problem]:
@@ -76,6 +78,13 @@ def access_problems(facts: AclFacts, result_filter: ResultFilter, name: str) -> 
             f"{redact_nodes(facts.members.allowing, result_filter)}",
             'Set acl.default_policy = "deny" on them, and restart them. To see first what they '
             "would deny, also set acl.enforce = false, and run `svcmesh acl denied`.",
+        )
+    if facts.withholds_tokens:
+        yield agent.warning(
+            "requests to other datacenters use the anonymous token, because tokens cross the WAN "
+            "only over TLS",
+            "Services that the anonymous token cannot read there seem not to exist. Give the "
+            "servers of all datacenters certificates, then set verify_outgoing on them.",
         )
     yield from _enforcement_problems(facts, result_filter)
     if facts.replication_failure is not None:

@@ -82,3 +82,24 @@ def test_tunnel_that_drops_large_packets_works_or_doctor_names_its_mtu(cluster):
 
     network.wan_mtu = None
     cluster.wait_until(lambda: not s1.doctor())
+
+
+@pytest.mark.slow
+def test_no_token_crosses_the_wan_without_tls_and_doctor_says_so(cluster):
+    def warns():
+        return "tokens cross the WAN only over TLS" in str(s1.doctor())
+
+    secret = "5d3b1c0e-7a52-4a8f-9c41-2f6e8b7d9a10"
+    acl = {"enabled": True, "tokens": {"master": secret, "default": secret}}
+    (s1,) = cluster.start("s1", acl=acl, primary_datacenter="dc1")
+    assert not warns()
+    (t1,) = cluster.start("t1", acl=acl, primary_datacenter="dc2")
+    cluster.wait_until(warns)
+
+    t1.put("acl/policy", {"Name": "no-db", "Rules": 'service "db" { policy = "deny" }'})
+    t1.put("acl/token/00000000-0000-0000-0000-000000000002", {"Policies": [{"Name": "no-db"}]})
+    t1.register("db", 1)
+    t1.register("web", 2)
+    cluster.advance(2)
+    assert (t1.dns("db.service"), s1.dns("db.service.dc2")) == (("NOERROR", [1]), ("NXDOMAIN", []))
+    assert s1.dns("web.service.dc2") == ("NOERROR", [2])
