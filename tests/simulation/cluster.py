@@ -1,4 +1,4 @@
-"""A simulated cluster of up to three datacenters: its hosts, its network and its clock."""
+"""A simulated cluster of up to five datacenters: its hosts, its network and its clock."""
 
 import random
 
@@ -18,6 +18,8 @@ ROLES = {
     "d": ("dc2", False),
     "u": ("dc3", True),
     "e": ("dc3", False),
+    "v": ("dc4", True),
+    "w": ("dc5", True),
 }
 """The datacenter of a host and whether it is a server, by the first letter of its name."""
 

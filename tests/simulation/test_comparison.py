@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.simulation.comparison.command import worse_kinds
+from tests.simulation.comparison.command import KINDS, worse_kinds
 from tests.simulation.comparison.schedules import STEP_S, random_schedule, score_schedule
 from tests.simulation.comparison.scoring import ERRORS
 from tests.simulation.comparison.totals import total_of
@@ -15,8 +15,8 @@ from tests.simulation.model.runner import split_steps
 RELEASE_1_5_0, RELEASE_1_6_0 = "7ac6b305", "fc7c3f1b"
 
 
-def score(**seconds):
-    return dict.fromkeys(ERRORS, 0) | seconds
+def score(**figures):
+    return dict.fromkeys(KINDS, 0) | figures
 
 
 def test_improvement_of_one_kind_does_not_hide_a_regression_of_another():
@@ -49,6 +49,17 @@ def test_loss_is_consistent_if_far_more_schedules_get_worse_than_better(changes_
     assert total_of("dead", pairs).is_consistent_loss == is_flagged
 
 
+@pytest.mark.parametrize("kind", ["requests", "bytes", "lines"])
+@pytest.mark.parametrize(
+    ("factor", "is_flagged", "is_listed"),
+    [(1.01, False, False), (1.1, True, False), (2, True, True)],
+)
+def test_cost_is_flagged_or_listed_by_the_size_of_its_increase(kind, factor, is_flagged, is_listed):
+    pairs = [(score(**{kind: 100_000}), score(**{kind: 100_000 * factor}))] * 10
+    assert total_of(kind, pairs).is_consistent_loss == is_flagged
+    assert worse_kinds(pairs) == [kind] * is_listed
+
+
 def test_total_shows_the_sums_and_the_flag():
     total = total_of("dead", [(score(dead=6), score(dead=12))] * 10)
     assert str(total) == "dead=60->120 (worse in 10, better in 0): a consistent loss"
@@ -56,7 +67,11 @@ def test_total_shows_the_sums_and_the_flag():
 
 def test_every_step_of_a_random_schedule_has_a_fixed_duration():
     used = {line[0] for seed in range(300) for line in split_steps(random_schedule(seed))[1:]}
-    assert {"degrade_uplink", "cut_zones", "duplicate", "reuse_address"} <= used <= STEP_S.keys()
+    assert (
+        {"degrade_uplink", "cut_zones", "duplicate", "reuse_address", "idle"}
+        <= used
+        <= STEP_S.keys()
+    )
 
 
 def test_saved_score_of_the_same_source_is_reused(tmp_path):
@@ -71,12 +86,27 @@ def test_saved_score_of_the_same_source_is_reused(tmp_path):
     [
         ("wait 3", score()),
         ("power_off c1; wait 2", score(dead=2, stale=2)),
+        ("power_off c1; idle 1; wait 1", score(dead=1, stale=1)),
         ("block all c1; wait 2", score(unreachable=4, stale=2)),
         ("block gossip c1; deploy c1; wait 2", score(missing=2, dead=2)),
     ],
 )
 def test_score_counts_each_second_of_each_agent(cluster, steps, expected):
-    assert score_schedule(cluster, f"cluster s1 c1; {steps}") == expected
+    found = score_schedule(cluster, f"cluster s1 c1; {steps}")
+    assert score(**{kind: found[kind] for kind in ERRORS}) == expected
+
+
+@pytest.mark.slow
+def test_local_lookups_and_the_steps_cost_nothing(cluster):
+    assert score_schedule(cluster, "cluster s1; wait 3") == score()
+
+
+@pytest.mark.slow
+def test_requests_data_and_log_lines_of_agents_are_counted(cluster):
+    found = score_schedule(cluster, "cluster s1 t1; deploy s1; idle 10")
+    assert 18 <= found["requests"] <= 30  # Each server pings the other once a second.
+    assert found["bytes"] > 20 * found["requests"]
+    assert found["lines"] > 0
 
 
 @pytest.mark.slow

@@ -5,12 +5,15 @@ from pathlib import Path
 
 import click
 
+from tests.simulation.comparison.costs import COSTS
 from tests.simulation.comparison.schedules import random_schedule
 from tests.simulation.comparison.scoring import ERRORS
 from tests.simulation.comparison.totals import total_of
 from tests.simulation.comparison.versions import IncompleteRunError, open_version
 
-MARGIN_S, MARGIN_SHARE = 10, 0.2
+KINDS = (*ERRORS, *COSTS)
+MARGIN_SHARE = 0.2
+MARGINS = dict.fromkeys(ERRORS, 10) | {"requests": 100, "bytes": 50_000, "lines": 20}
 """The increase that timing alone explains: tests/README.md#compare-two-versions"""
 TIMINGS = 3
 """A schedule is listed if it is worse with each of this many timings."""
@@ -27,7 +30,7 @@ SEEDS_PER_TIMING = 1_000_000
 @click.option("--other-timing", is_flag=True, help="Give NEW other timing, to measure the noise.")
 @click.option("--log", is_flag=True, help="Print the steps and the agents' logs for NEW.")
 def compare(old, new, first, count, scores, schedule, other_timing, log):
-    """List the schedules in which DNS is clearly worse than in the commit OLD.
+    """List the schedules in which DNS or a cost is clearly worse than in the commit OLD.
 
     NEW is a second commit, by default the working tree. The exit code is 1 if any is listed, or
     if the totals of all schedules show a consistent loss.
@@ -41,7 +44,7 @@ def compare(old, new, first, count, scores, schedule, other_timing, log):
                 timing = seed + attempt * SEEDS_PER_TIMING
                 old_score = before.score(steps, timing)
                 new_score = after.score(steps, timing + offset, prints_log=log)
-                figures = (f"{kind}={old_score[kind]}->{new_score[kind]}" for kind in ERRORS)
+                figures = (f"{kind}={old_score[kind]}->{new_score[kind]}" for kind in KINDS)
                 print("  again:" if attempt else f"seed {seed}:", *figures, flush=True)
                 if not attempt:  # Only worse schedules are repeated, which would bias the totals.
                     pairs.append((old_score, new_score))
@@ -55,19 +58,21 @@ def compare(old, new, first, count, scores, schedule, other_timing, log):
             except IncompleteRunError as error:
                 listed.append(f"seed {seed} has no score: {steps}\n{error}")
     print(f"\nListed {len(listed)} of {count} schedules.", *listed, sep="\n")
-    totals = [total_of(kind, pairs) for kind in ERRORS]
+    totals = [total_of(kind, pairs) for kind in KINDS]
     print(f"\nTotals of {len(pairs)} schedules:", *totals, sep="\n")
     sys.exit(bool(listed) or any(total.is_consistent_loss for total in totals))
 
 
 def worse_kinds(runs):
-    """Return the kinds of wrong answer that clearly increase in every pair of old and new scores.
+    """Return the errors and costs that clearly increase in every pair of old and new scores.
 
     `runs` is consumed only as far as necessary, because each pair costs two simulations.
     """
-    kinds = ERRORS
+    kinds = KINDS
     for old, new in runs:
-        kinds = [kind for kind in kinds if new[kind] > old[kind] * (1 + MARGIN_SHARE) + MARGIN_S]
+        kinds = [
+            kind for kind in kinds if new[kind] > old[kind] * (1 + MARGIN_SHARE) + MARGINS[kind]
+        ]
         if not kinds:
             break
     return kinds

@@ -3,6 +3,7 @@
 import itertools
 from random import Random
 
+from tests.simulation.comparison.costs import counting_costs
 from tests.simulation.comparison.scoring import SINGLE_SERVICE, Scorer, web_service
 from tests.simulation.model import schedules
 from tests.simulation.model.events import EVENTS
@@ -15,21 +16,27 @@ STEP_S = {
     **dict.fromkeys(("block", "cut", "cut_uplink", "cut_zones", "degrade_uplink", "firewall"), 0),
     **dict.fromkeys(("heal", "lose", "move", "swap", "rename", "clock", "disk", "damage"), 0),
     **dict.fromkeys(("kill", "power_off", "pause", "suspend", "resume", "wipe", "reload"), 0),
-    **dict.fromkeys(("deploy", "write", "wait"), 0),
+    **dict.fromkeys(("deploy", "write", "wait", "idle"), 0),
     **dict.fromkeys(("start", "start_servers", "duplicate", "force_leave"), 1),
     **dict.fromkeys(("stop", "leave", "restart", "lose_servers"), 5),
     **dict.fromkeys(("end_duplicate", "reuse_address"), 6),
 }
-"""The steps that a comparison can use, and their durations. `wait` takes its argument instead."""
+"""The steps that a comparison can use, and their durations. `wait` and `idle` take their own."""
 WAITS_S = (1, 3, 8, 20, 45)
 OUTAGES_S, FLAPS_S = (2, 3, 5, 8, 15, 30), (2, 3, 5)
 WARM_UP_S, RECOVERY_S = 15, 25
+LOST_DATACENTERS_EVERY = 50
+IDLE_S = 240
 
 
 def random_schedule(seed):
     """Return a schedule with short outages, a firewall, a partition or other events."""
     rng = Random(seed)
-    if seed % schedules.UNEVEN_EVERY == 0:
+    if seed % LOST_DATACENTERS_EVERY == 0:
+        remote = "t1 u1 v1 w1"
+        hosts = f"s1 s2 s3 c1 c2 c3 c4 {remote}".split()
+        steps = ["wait 3", f"block all {remote}", "wait 8", f"idle {IDLE_S}", "heal"]
+    elif seed % schedules.UNEVEN_EVERY == 0:
         hosts = schedules.random_large_cluster(rng)
         steps = [*schedules.random_uneven_partition(rng, hosts), "heal"]
     elif seed % 4 == 0:
@@ -81,21 +88,26 @@ def _has_fixed_duration(event):
 
 
 def score_schedule(cluster, schedule):
-    """Run a schedule, and return its seconds with each kind of wrong answer.
+    """Run a schedule, and return its seconds with each kind of wrong answer, and its costs.
 
     If a step exceeds its duration, the steps after it catch up with the timetable.
     """
     first, *lines = split_steps(schedule)
-    durations_s = [int(words[0]) if name == "wait" else STEP_S[name] for name, *words in lines]
+    durations_s = [
+        int(words[0]) if name in ("wait", "idle") else STEP_S[name] for name, *words in lines
+    ]
     steps = _ScoredSteps(State(cluster, []))
     run_step(steps, cluster, *first)
     cluster.advance(WARM_UP_S)
     scorer, due_at = Scorer(cluster, sum(durations_s)), cluster.now
-    for line, duration_s in zip(lines, durations_s, strict=True):
-        run_step(steps, cluster, *line)
-        due_at += duration_s
-        cluster.advance(max(0, due_at - cluster.now))
-    return scorer.score
+    with counting_costs(cluster) as costs:
+        for (name, *words), duration_s in zip(lines, durations_s, strict=True):
+            run_step(steps, cluster, name, *words)
+            due_at += duration_s
+            if name == "idle":
+                scorer.idle_until = due_at
+            cluster.advance(max(0, due_at - cluster.now))
+    return scorer.score | costs
 
 
 class _ScoredSteps(ReuseSteps):
@@ -127,3 +139,6 @@ class _ScoredSteps(ReuseSteps):
 
     def wait(self, duration_s):
         """Do nothing, because `score_schedule` lets the time pass."""
+
+    def idle(self, duration_s):
+        """Like `wait`, but `score_schedule` also pauses the lookups."""

@@ -28,12 +28,16 @@ class Scorer:
 
     def __init__(self, cluster, duration_s):
         self.score = dict.fromkeys(ERRORS, 0)
+        self.idle_until = 0.0
+        """There are no lookups before this time."""
         self._cluster = cluster
         for second in range(duration_s):
             # Steps run at whole seconds.
             scheduler.after(second + 0.25, self._look_up)
 
     def _look_up(self):
+        if scheduler.now < self.idle_until:
+            return
         for agent in self._cluster.nodes:
             if agent.is_running:
                 queries = {

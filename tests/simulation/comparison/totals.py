@@ -3,16 +3,20 @@
 from math import comb
 from typing import NamedTuple
 
+from tests.simulation.comparison.costs import COSTS
+
 CHANCE_MAX = 0.005
 """A loss is consistent if timing alone would cause it less often than this."""
+COST_SHARE_MIN = 0.05
+"""A smaller change of a cost is ignored, or one more byte in each ping would be a loss."""
 
 
 class Total(NamedTuple):
-    """One kind of wrong answer: its sums, and in how many schedules it rose and fell."""
+    """One kind of wrong answer or cost: its sums, and in how many schedules it rose and fell."""
 
     kind: str
-    old_s: int
-    new_s: int
+    old_sum: int
+    new_sum: int
     worse_count: int
     better_count: int
 
@@ -29,15 +33,16 @@ class Total(NamedTuple):
     def __str__(self):
         counts = f"worse in {self.worse_count}, better in {self.better_count}"
         flag = ": a consistent loss" if self.is_consistent_loss else ""
-        return f"{self.kind}={self.old_s}->{self.new_s} ({counts}){flag}"
+        return f"{self.kind}={self.old_sum}->{self.new_sum} ({counts}){flag}"
 
 
 def total_of(kind, pairs):
     """Return the `Total` of one kind. `pairs` has an old and a new score for each schedule."""
+    factor = 1 + COST_SHARE_MIN if kind in COSTS else 1
     return Total(
         kind,
-        old_s=sum(old[kind] for old, _ in pairs),
-        new_s=sum(new[kind] for _, new in pairs),
-        worse_count=sum(new[kind] > old[kind] for old, new in pairs),
-        better_count=sum(new[kind] < old[kind] for old, new in pairs),
+        old_sum=sum(old[kind] for old, _ in pairs),
+        new_sum=sum(new[kind] for _, new in pairs),
+        worse_count=sum(new[kind] > old[kind] * factor for old, new in pairs),
+        better_count=sum(new[kind] * factor < old[kind] for old, new in pairs),
     )
