@@ -34,10 +34,10 @@ HUNG = (1000, TIMEOUT)
 DISTANCE_S = 0.125
 
 
-def server_with(pool, remote="xyz", **options):
+def server_with(pool, remote="xyz", failed="", **options):
     """Return the client of a server in dc1, for which dc2 has the servers `remote`."""
     servers = [
-        SimpleNamespace(address=(name, 8300), distance_s=DISTANCE_S, is_alive=True)
+        SimpleNamespace(address=(name, 8300), distance_s=DISTANCE_S, is_alive=name not in failed)
         for name in remote
     ]
     known = {"dc1": servers, "dc2": servers}
@@ -245,3 +245,21 @@ async def test_client_does_not_hedge_while_a_transfer_advances_on_either_hop(
 async def test_failed_hedge_moves_on_to_the_next_server_at_once():
     assert await read(server_with(ScriptedPool(x=[HUNG], y=[REFUSED]))) == "z"
     assert now() == SLOW_S + SLOW_ROUND_TRIPS * DISTANCE_S
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("failed", "last", "outcome"),
+    [
+        ("yz", REFUSED, RpcError),
+        ("y", REFUSED, UnreachableError),
+        ("", REFUSED, UnreachableError),
+        ("yz", "returned", "returned"),
+    ],
+)
+async def test_refusal_is_the_result_only_if_the_others_are_both_failed_and_unresponsive(
+    failed, last, outcome
+):
+    agent = server_with(ScriptedPool(x=[NO_LEADER], y=[REFUSED], z=[last]), failed=failed)
+    await read(agent)
+    assert await read(agent) == outcome
