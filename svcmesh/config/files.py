@@ -69,11 +69,11 @@ def read_documents(paths: Sequence[Path], forced: Format | None) -> Iterator[Doc
     for path in paths:
         if os.path.isdir(path):
             for inner in _list_directory(path):
-                if found := forced or _format(inner):
+                if found := forced or format_of(inner):
                     yield _read(inner, found)
                 else:
                     yield Document(str(inner), None)
-        elif found := forced or _format(path):
+        elif found := forced or format_of(path):
             yield _read(path, found)
         else:
             _content(path)
@@ -121,7 +121,7 @@ def _is_json(text: str) -> bool:
     return re.match(r"(?:\s|(?:#|//)[^\r\n]*|/\*.*?\*/)*+\{", text, re.DOTALL) is not None
 
 
-def _format(path: Path) -> Format | None:
+def format_of(path: Path) -> Format | None:
     return next((fmt for fmt in Format if path.suffix.lower() == f".{fmt}"), None)
 
 
@@ -140,7 +140,15 @@ def _content(path: Path) -> bytes:
 
 
 def _read(path: Path, language: Format) -> Document:
-    name, content = str(path), _content(path)
+    return decode_file(_content(path), language, name=str(path))
+
+
+def decode_file(content: bytes, language: Format, *, name: str) -> Document:
+    """Decode the content of a configuration file.
+
+    Raises:
+        ConfigError: The content is invalid. The message includes `name`.
+    """
     if not content:
         # As in Consul, an empty file is valid.
         return Document(name, {})

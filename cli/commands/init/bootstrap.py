@@ -29,35 +29,22 @@ def bootstrap(agent: TemporaryAgent, state: State, *, is_primary: bool) -> dict[
     Raises:
         CommandError: The agent exited, or a step did not succeed in time.
     """
+    advice = "Try again."
+    if not is_primary:
+        advice = "Open ports 8300 and 8302 between the datacenters' servers, and try again."
 
     def step(what: str, action: Callable[[Client], T], token: str = state.acl_secret) -> T:
-        def attempt() -> T:
-            client = agent.client(token)
-            try:
-                return action(client)
-            except ApiError as error:
-                # The status code would make an ordinary wait look like a failure.
-                raise NotYetError(_STATUS_ERROR.sub(r"\1", str(error))) from None
+        return run_step(agent, what, action, token=token, advice=advice)
 
-        advice = "Try again."
-        if not is_primary:
-            advice = "Open ports 8300 and 8302 between the datacenters' servers, and try again."
-        try:
-            return keep_trying(attempt, what=what, advice=advice)
-        except CommandError as error:
-            if (log := agent.log_tail()) not in error.text:
-                error.text = f"{log}\n{error.text}"
-            raise
-
-    step("the new server", _require_leader, token="")
+    step("the new server", require_leader, token="")
     if is_primary:
-        step("the ACL system", lambda client: _bootstrap_acls(agent, client, state.acl_secret))
+        step("the ACL system", lambda client: bootstrap_acls(agent, client, state.acl_secret))
         step("the anonymous token", _allow_discovery)
     else:
         step("ACL replication", lambda client: client.get("/v1/acl/token/self"))
         # Clients get no certificates before the primary has signed this datacenter's CA.
         step("the intermediate CA", lambda client: client.get("/v1/connect/ca/roots"))
-    step("the agent token", lambda client: _create_agent_token(client, state))
+    step("the agent token", lambda client: create_agent_token(client, state))
 
     def create_join_tokens(client: Client) -> dict[JoinRole, str]:
         # Tokens from an interrupted run were never printed.
@@ -73,7 +60,28 @@ def bootstrap(agent: TemporaryAgent, state: State, *, is_primary: bool) -> dict[
     return step("the join tokens", create_join_tokens)
 
 
-def _require_leader(client: Client) -> None:
+def run_step(
+    agent: TemporaryAgent, what: str, action: Callable[[Client], T], *, token: str, advice: str
+) -> T:
+    """Repeat `action` until the agent accepts it. `what` and `advice` are as in `keep_trying`."""
+
+    def attempt() -> T:
+        client = agent.client(token)
+        try:
+            return action(client)
+        except ApiError as error:
+            # The status code would make an ordinary wait look like a failure.
+            raise NotYetError(_STATUS_ERROR.sub(r"\1", str(error))) from None
+
+    try:
+        return keep_trying(attempt, what=what, advice=advice)
+    except CommandError as error:
+        if (log := agent.log_tail()) not in error.text:
+            error.text = f"{log}\n{error.text}"
+        raise
+
+
+def require_leader(client: Client) -> None:
     try:
         leader = client.get("/v1/status/leader")
     except ApiError:
@@ -82,7 +90,7 @@ def _require_leader(client: Client) -> None:
         raise NotYetError("it is not the leader yet")
 
 
-def _bootstrap_acls(agent: TemporaryAgent, client: Client, secret: str) -> None:
+def bootstrap_acls(agent: TemporaryAgent, client: Client, secret: str) -> None:
     try:
         client.get("/v1/acl/token/self")
     except ForbiddenError:
@@ -97,7 +105,7 @@ def _allow_discovery(client: Client) -> None:
     client.send("PUT", f"/v1/acl/token/{ANONYMOUS}", body=body)
 
 
-def _create_agent_token(client: Client, state: State) -> None:
+def create_agent_token(client: Client, state: State) -> None:
     node, datacenter = state.identity.node, state.identity.datacenter
     accessor = agent_accessor(node, datacenter)
     try:

@@ -14,6 +14,11 @@ _LEFTOVER: Final = re.compile(
 )
 
 
+def is_leftover(name: str) -> bool:
+    """Return whether a file name is that of a backup or lock file."""
+    return _LEFTOVER.fullmatch(name) is not None
+
+
 def list_config_files(directory: Path) -> list[Path]:
     """Return the files in a directory, sorted by name, without backup and lock files.
 
@@ -25,7 +30,7 @@ def list_config_files(directory: Path) -> list[Path]:
     return sorted(
         path
         for path in directory.iterdir()
-        if not _LEFTOVER.fullmatch(path.name)
+        if not is_leftover(path.name)
         # Skip a file that has disappeared since the listing: it is being replaced.
         and (path.is_file() or (path.is_symlink() and not path.exists()))
     )

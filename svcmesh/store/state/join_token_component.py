@@ -55,13 +55,13 @@ class JoinTokenComponent:
     @staticmethod
     def check_untrusted(head: Head) -> None:
         """Raise ValueError or TypeError if the join tokens in a snapshot header are malformed."""
-        _records_in(head)
+        join_tokens_in(head)
 
     def restore(self, head: Head) -> None:
-        self._records = {record.id: record for record in _records_in(head)}
+        self._records = {record.id: record for record in join_tokens_in(head)}
 
 
-def _records_in(head: Head) -> list[JoinTokenRecord]:
+def join_tokens_in(head: Head) -> list[JoinTokenRecord]:
     if JOIN_TOKENS_KEY not in head:
         return []
     try:
