@@ -79,6 +79,7 @@ FILES: Final = (
     ("configuration, services, config entries, ACL rules, `peers.json`", files.CONFIG_FILE),
     ("tokens, keys and certificates", files.CREDENTIAL_FILE),
     ("templates and the files rendered from them", files.TEMPLATE_FILE),
+    ("archive for `init -keys`, before and after decompression", files.KEY_ARCHIVE),
     ("simulator scenarios", files.SCENARIO_FILE),
     ("value for `kv put` (the agent's limit above also applies)", files.KV_VALUE),
     ("input of `kv import`", files.KV_EXPORT),

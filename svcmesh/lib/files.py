@@ -23,6 +23,7 @@ class FileLimit(NamedTuple):
 
 CREDENTIAL_FILE: Final = FileLimit("a token, key or certificate file", 16 * _MIB)
 CONFIG_FILE: Final = FileLimit("a configuration file", 64 * _MIB)
+KEY_ARCHIVE: Final = FileLimit("an archive of a configuration directory", 64 * _MIB)
 TEMPLATE_FILE: Final = FileLimit("a template or its output", 128 * _MIB)
 SCENARIO_FILE: Final = FileLimit("a simulator scenario", _MIB)
 KV_VALUE: Final = FileLimit("a KV value", 128 * _MIB)

@@ -25,6 +25,19 @@ def init(
         "variable SVCMESH_JOIN_TOKEN.",
         "path",
     ),
+    restore: str | None = flag(
+        "After the loss of all servers, make this host the first server of the cluster in this "
+        "snapshot. Requires -keys.",
+        "path",
+    ),
+    keys: str | None = flag(
+        "With -restore, a tar archive of a lost server's configuration directory.", "path"
+    ),
+    records: str | None = flag(
+        "With -restore, a copy of a client's external.journal. It has newer routing policies, "
+        "prepared queries and external nodes than the snapshot.",
+        "path",
+    ),
     config_dir: str = flag("Directory for the configuration.", "path", default="/etc/svcmesh.d"),
     data_dir: str = flag("Directory for the agent's state.", "path", default=DEFAULT_DATA_DIR),
     no_start: bool = flag("Do not start the agent with systemd."),
@@ -60,6 +73,9 @@ def init(
     Without -join or -join-wan, create a new cluster with this host as its first server, and print
     the commands that add more hosts. Those need a join token (see `svcmesh join-token`).
 
+    With -restore, rebuild a primary datacenter that has lost all its servers. This contacts no
+    other host, and prints the commands that connect them. See docs/operate/recovery.md.
+
     Run as root from the single file, on a host with systemd but without svcmesh.service, it also
     creates the user svcmesh and installs that unit. It does so only with the default directories,
     and without -no-start.
@@ -80,11 +96,17 @@ def init(
     from .steps import set_up
     from .systemd import UNIT_DIRECTORIES
 
+    if "" in (restore, keys, records):
+        # An unset shell variable must not turn a restore into a new, empty cluster.
+        raise CommandError("-restore, -keys and -records: expected the name of a file.")
     options = Options(
         join=join,
         join_wan=join_wan,
         server=server,
         join_token_file=join_token_file or "",
+        restore=restore or "",
+        keys=keys or "",
+        records=records or "",
         config_dir=Path(config_dir).absolute(),
         data_dir=Path(data_dir).absolute(),
         no_start=no_start,

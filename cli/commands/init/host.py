@@ -27,6 +27,7 @@ from ...host_advice import MANAGEMENT_TOKEN_FILE
 from .progress import NotYetError, keep_trying
 
 AGENT_USER: Final = "svcmesh"
+STATE_FILE: Final = "private/init.state"
 AGENT_STATE: Final = ("node-id", "epoch", "raft", "serf")
 """Files that show that an agent has used a data directory."""
 SECRETS: Final = ("acl.tokens.agent", "acl.tokens.replication", "encrypt", "encrypt_wan")
@@ -52,6 +53,8 @@ class State(Struct, frozen=True, kw_only=True, omit_defaults=True):
     settings_hash: str = ""
     """The hash of `svcmesh.hcl`. It is saved first, so that a repeated run recognizes the file."""
     is_first_server: bool = False
+    backup_hash: str = ""
+    """With `-restore`, the hash of the input files."""
     # The remaining fields are used only while a datacenter is being created.
     acl_secret: str = ""
     """The management token, or in a secondary datacenter the replication token."""
@@ -79,7 +82,7 @@ class Host:
         self.ca_file = config_dir / "tls/ca.pem"
         self.ca_key_file = config_dir / "tls/ca-key.pem"
         self.management_file = config_dir / MANAGEMENT_TOKEN_FILE
-        self.state_file = config_dir / "private/init.state"
+        self.state_file = config_dir / STATE_FILE
 
     @property
     def agent_user(self) -> tuple[int, int] | None:

@@ -92,6 +92,12 @@ def check_addresses(options: Options) -> AgentConfig:
         **options.address_flags,
     }
     config = load_config(flags, [])
+    check_listeners(config)
+    return config
+
+
+def check_listeners(config: AgentConfig) -> None:
+    """Raise `CommandError` if the agent could not listen for gossip, RPC, HTTP or DNS."""
     ports, tcp, udp = config.ports, socket.SOCK_STREAM, socket.SOCK_DGRAM
     listeners = [("-bind", config.bind_addr, ports.serf_lan, kind) for kind in (tcp, udp)]
     if config.server:
@@ -100,9 +106,8 @@ def check_addresses(options: Options) -> AgentConfig:
     listeners += [("-client", one, ports.http, tcp) for one in config.http_addrs]
     listeners += [("-client", one, ports.dns, k) for one in config.dns_addrs for k in (tcp, udp)]
     for flag, address, port, kind in listeners:
-        if not address.startswith(UNIX):
+        if port > 0 and not address.startswith(UNIX):
             _check_listener(flag, address, port, kind)
-    return config
 
 
 def _check_listener(flag: str, address: str, port: int, kind: socket.SocketKind) -> None:

@@ -19,6 +19,7 @@ from ...inputs import read_file, read_stdin
 
 TOKEN_VARIABLE: Final = "SVCMESH_JOIN_TOKEN"  # noqa: S105 -- the name of a variable
 RPC_PORT: Final = 8300
+LOOPBACK: Final = "127.0.0.1"
 
 
 class Options(Struct, frozen=True, kw_only=True):
@@ -30,6 +31,9 @@ class Options(Struct, frozen=True, kw_only=True):
     join_wan: tuple[str, ...] = ()
     server: bool = False
     join_token_file: str = ""
+    restore: str = ""
+    keys: str = ""
+    records: str = ""
     no_start: bool = False
     forward_dns: bool = False
     node: str = ""
@@ -70,6 +74,11 @@ class Options(Struct, frozen=True, kw_only=True):
         return {name: value for name, value in flags.items() if value}
 
     @property
+    def on_loopback(self) -> "Options":
+        """The options for an agent in the same directories, which no other host can reach."""
+        return Options(config_dir=self.config_dir, data_dir=self.data_dir, bind=LOOPBACK)
+
+    @property
     def servers(self) -> list[Address]:
         """The RPC addresses in `-join` or `-join-wan`."""
         return [_parse_server(text) for text in (*self.join, *self.join_wan)]
@@ -107,6 +116,25 @@ class Options(Struct, frozen=True, kw_only=True):
             )
         for text in (*self.join, *self.join_wan):
             _parse_server(text)
+        if self.restore or self.keys or self.records:
+            self._check_restore()
+
+    def _check_restore(self) -> None:
+        if not (self.restore and self.keys):
+            raise CommandError(
+                "A restore requires both -restore, the snapshot, and -keys, the archive of a "
+                "server's configuration directory."
+            )
+        if self.join or self.join_wan or self.join_token_file:
+            raise CommandError(
+                "-restore creates the first server, so it cannot be combined with -join, -join-wan "
+                "or -join-token-file."
+            )
+        data_dir = os.path.realpath(self.data_dir)
+        if self.records and Path(os.path.realpath(self.records)).is_relative_to(data_dir):
+            raise CommandError(
+                f"-records: move {self.records} out of {data_dir}, where the agent could change it."
+            )
 
     def _texts(self) -> tuple[str, ...]:
         """Return the values that an error could quote, and that a token could be mistaken for."""

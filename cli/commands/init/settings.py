@@ -3,17 +3,34 @@
 import json
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple, TypeAlias
 
 from svcmesh.agent.enrollment.messages import Grant
+from svcmesh.config.values import Value
+from svcmesh.lib.golang.formats import format_duration
 
 from .host import Host, Identity
 from .options import Options
 
+_Block: TypeAlias = dict[str, Any]  # values and nested blocks
+
+
+class _Literal(NamedTuple):
+    """A value in HCL syntax. It is written even if it is empty, which may not be the default."""
+
+    text: str
+
 
 def render_settings(
-    host: Host, options: Options, identity: Identity, grant: Grant, *, agent_token: str
+    host: Host,
+    options: Options,
+    identity: Identity,
+    grant: Grant,
+    *,
+    agent_token: str,
+    overrides: Mapping[str, Value] | None = None,
 ) -> str:
-    """Return the agent's configuration.
+    """Return the agent's configuration. `overrides` replaces or adds settings by their paths.
 
     It never has `bootstrap` or `bootstrap_expect`, with which a server that has lost its disk could
     start a second cluster.
@@ -66,8 +83,28 @@ def render_settings(
         "tokens": {"agent": agent_token, "replication": server and server.replication_token},
     }
     header = "# Written by `svcmesh init`. You can edit this file. It contains secrets."
-    sections = (node, network, gossip, tls, {"acl": acl})
-    return "\n\n".join([header, *("\n".join(_lines(section)) for section in sections)]) + "\n"
+    sections: list[_Block] = [node, network, gossip, tls, {"acl": acl}, {}]
+    for path, value in (overrides or {}).items():
+        _override(sections, path, value)
+    return "\n\n".join([header, *("\n".join(_lines(one)) for one in sections if one)]) + "\n"
+
+
+def _override(sections: Sequence[_Block], path: str, value: Value) -> None:
+    """Set a value in the section that has the first key of its path, or else in the last one."""
+    keys = path.split(".")
+    block = next((section for section in sections if keys[0] in section), sections[-1])
+    for key in keys[:-1]:
+        block = block.setdefault(key, {})
+    block[keys[-1]] = _Literal(_hcl(value))
+
+
+def _hcl(value: object) -> str:
+    if isinstance(value, dict):
+        pairs = ", ".join(f"{_hcl(key)} = {_hcl(inner)}" for key, inner in value.items())
+        return f"{{ {pairs} }}"
+    # Only durations are floats.
+    plain = format_duration(value) if isinstance(value, float) else value
+    return json.dumps(plain, ensure_ascii=False)
 
 
 def _join_list(addresses: Sequence[str], names: Sequence[str], *, default_port: int) -> list[str]:
@@ -81,6 +118,8 @@ def _lines(settings: Mapping[str, object]) -> list[str]:
     for name, value in settings.items():
         if isinstance(value, Mapping):
             lines += [f"{name} {{", *(f"  {line}" for line in _lines(value)), "}"]
+        elif isinstance(value, _Literal):
+            lines.append(f"{name} = {value.text}")
         elif value not in (None, "", []):
-            lines.append(f"{name} = {json.dumps(value, ensure_ascii=False)}")
+            lines.append(f"{name} = {_hcl(value)}")
     return lines
