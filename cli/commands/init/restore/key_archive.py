@@ -53,7 +53,7 @@ def _decompress_untrusted(archive: bytes) -> bytes:
 def _read_tar_untrusted(archive: bytes) -> Files:
     files: Files = {}
     total_bytes = 0
-    with tarfile.open(fileobj=BytesIO(archive), mode="r:") as tar:
+    with tarfile.TarFile(fileobj=BytesIO(archive)) as tar:
         for member in tar:
             if member.size < 0:
                 # Some versions of `tarfile` would read the same header forever.
