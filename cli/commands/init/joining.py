@@ -35,7 +35,7 @@ RETRY_S: Final = 0.5
 YEAR_9999_UTC: Final = 253_370_764_800
 
 _RETRIED_CODES: Final = (ErrorCode.NO_LEADER, ErrorCode.OUTCOME_UNKNOWN, ErrorCode.OVERLOADED)
-_FOREIGN: Final = ("unknown-authority", "wrong-name", "wrong-purpose", "bad-certificate")
+_FOREIGN: Final = ("unknown-authority", "wrong-purpose", "bad-certificate")
 """The reasons for a failed connection which show that the peer is not a server of the cluster."""
 
 
@@ -153,6 +153,8 @@ def _call(server: Address, request: Rpc[Result], policy: OutgoingTlsPolicy) -> R
             raise _not_accepting(server) from None
         raise CommandError(error.text) from None
     except RpcRefusedError as error:
+        if error.reason == "wrong-name":
+            raise _wrong_name(server, policy.datacenter) from None
         if error.reason in _FOREIGN:
             raise _foreign(server) from None
         if error.reason == "not-tls":
@@ -187,6 +189,16 @@ def _foreign(server: Address) -> CommandError:
     return CommandError(
         f"{server[0]} is not a server of the cluster that issued this token. The token was not "
         "sent. Check the address, and that the token is for its datacenter and current CA."
+    )
+
+
+def _wrong_name(server: Address, datacenter: str) -> CommandError:
+    names = " or ".join(f"server.{datacenter}.{domain}" for domain in DOMAINS)
+    return CommandError(
+        f"The certificate of {server[0]} is from this token's CA, but not for {names}. The token "
+        f"was not sent. Check that the address is that of a server in {datacenter}. If so, join "
+        f"tokens require its domain or alt_domain to be {' or '.join(DOMAINS)}, and any cert_file "
+        "to have that name."
     )
 
 
