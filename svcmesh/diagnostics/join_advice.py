@@ -23,13 +23,14 @@ _GOSSIP_PORT: Final = (
     "A join address needs the other agent's gossip port: by default 8301, or 8302 for the WAN pool."
 )
 _OTHER_KEY: Final = "decrypt-failed|bad-encryption|could decrypt"
+_KEEP_KEYRING: Final = "Keep the files, which may have the last copy of a key."
 _NO_KEY_HERE: Final = JoinAdvice(
     "the other agents have a gossip key, but this one does not", "Set encrypt, and restart it."
 )
 _NO_KEY_THERE: Final = JoinAdvice(
     "this agent has a gossip key, but the other agents do not",
-    "Set encrypt on them. To remove the key here instead, remove encrypt and encrypt_wan, delete "
-    "serf/*.keyring* in the data_dir, and restart this agent.",
+    "Set encrypt on them. To remove the key here instead, remove encrypt and encrypt_wan, move "
+    f"serf/*.keyring* out of the data_dir, and restart this agent. {_KEEP_KEYRING}",
 )
 NOT_LISTENING: Final = JoinAdvice(
     "no agent listens for gossip at that address",
@@ -42,8 +43,9 @@ _EITHER_POOL: Final = {
     ),
     _OTHER_KEY: JoinAdvice(
         "this agent's gossip key differs from the cluster's",
-        "Correct encrypt, delete serf/*.keyring* in its data_dir (those files take precedence), "
-        "and restart it.",
+        "On the agent with the wrong key, which after a restore is the new server, correct "
+        "encrypt, move serf/*.keyring* out of the data_dir (those files take precedence), and "
+        f"restart it. {_KEEP_KEYRING}",
     ),
     # In a remote error, the sender is this agent.
     "remote error: not-encrypted": _NO_KEY_HERE,
@@ -54,9 +56,10 @@ _EITHER_POOL: Final = {
     "conflicting node ID": COPIED_DATA_DIR,
     "which is unrelated to": JoinAdvice(
         "the two agents are in different clusters",
-        "Each server that starts alone with bootstrap_expect = 1 creates a cluster of its own. To "
-        "move this host to the other cluster, run `svcmesh leave`, empty its data_dir, and start "
-        "it without that setting.",
+        "If a restored server replaces lost ones, just repeat the join once those are listed as "
+        "failed. Each server that starts alone with bootstrap_expect = 1 creates a cluster of its "
+        "own. To move this host to the other cluster, run `svcmesh leave`, back up and empty its "
+        "data_dir, and start it without that setting.",
     ),
     "no suitable address": JoinAdvice(
         "this agent's bind address and the join address are not both IPv4 or both IPv6",
@@ -82,8 +85,8 @@ _WAN: Final = _EITHER_POOL | {
     _OTHER_KEY: JoinAdvice(
         "the two servers have different gossip keys",
         "Check that the address has the WAN port, 8302 by default. On each server of the new "
-        "datacenter, set encrypt_wan to the other side's WAN key, delete serf/remote.keyring* in "
-        "the data_dir (those files take precedence), and restart it.",
+        "datacenter, set encrypt_wan to the other side's WAN key, move serf/remote.keyring* out of "
+        f"the data_dir (those files take precedence), and restart it. {_KEEP_KEYRING}",
     ),
     "both have the datacenter name": JoinAdvice(
         "two clusters have the same datacenter name",

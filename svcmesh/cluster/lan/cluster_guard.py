@@ -169,10 +169,12 @@ class ClusterGuard:
         address = next(at for at, tag in offered.items() if refused in tag.lineage)
         text = (
             f"refused to merge with cluster {refused}, which has a server at {address}, because "
-            f"this agent belongs to the unrelated cluster {own}. Remove the other cluster's "
-            "addresses from retry_join. To move this host there instead, run svcmesh leave, empty "
-            "its data_dir, and list only that cluster in retry_join. Each server that starts "
-            "alone with bootstrap_expect = 1 creates a cluster of its own."
+            f"this agent belongs to the unrelated cluster {own}. If that server was restored to "
+            "replace lost ones, join again once those are listed as failed. Otherwise, remove the "
+            "other cluster's addresses from retry_join. To move this host there instead, run "
+            "svcmesh leave, back up and empty its data_dir, and list only that cluster in "
+            "retry_join. Each server that starts alone with bootstrap_expect = 1 creates a cluster "
+            "of its own."
         )
         self._refusals[refused] = text, now, address
         if self._log_limit.is_due(refused, now=now):

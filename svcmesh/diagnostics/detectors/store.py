@@ -18,6 +18,10 @@ _STORE: Final = ProblemSource(Subject.STORE)
 AWAIT_ELECTION: Final = (
     "All servers are alive and should elect a leader in seconds. If not, check their logs."
 )
+RESTORE: Final = (
+    "If every server's disk is lost, keep the clients running, and restore a backup on a new "
+    "server with `svcmesh init -restore`. See docs/operate/recovery.md."
+)
 CUTOVER_BLOCKED: Final = "cannot be migrated from Consul yet: the svcmesh servers have no leader"
 
 CUTOVER_INTERRUPTED: Final = (
@@ -142,7 +146,7 @@ def _leaderless(
         return _STORE.problem(
             Severity.OUTAGE,
             "is unreachable from this agent: keys, sessions and locks are unavailable here",
-            diagnosis.advice,
+            f"{diagnosis.advice} {RESTORE}" if _are_all_down(facts.servers) else diagnosis.advice,
             causes=seen,
             summary=f"This agent cannot reach a leader{because}",
             is_predicate=True,
@@ -184,14 +188,18 @@ def _with_known_repairs(
     return replace(problem, advice=" ".join(repairs))
 
 
+def _are_all_down(servers: Sequence[KnownServer]) -> bool:
+    return all(server.presence is not ServerLiveness.ALIVE for server in servers)
+
+
 def _advice(
     servers: Sequence[KnownServer], failed: Sequence[str], result_filter: ResultFilter
 ) -> str:
     if all(server.presence is ServerLiveness.ALIVE for server in servers):
         return AWAIT_ELECTION
     start = f"Restart {redact_nodes(failed, result_filter)}. " if failed else ""
-    if len(servers) == 1:
-        return f"{start}If the only server's disk is lost, restore a backup on a new server."
+    if _are_all_down(servers):
+        return f"{start}{RESTORE}"
     return (
         f"A quorum (majority) of servers is required. {start}"
         "If their disks are lost, run svcmesh operator raft recover on a surviving server."

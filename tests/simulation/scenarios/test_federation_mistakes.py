@@ -135,7 +135,7 @@ MISTAKES = {
     ),
     "key corrected only in the LAN pool": Mistake(
         "WAN gossip key: encrypt is ignored",
-        "delete serf/remote.keyring*",
+        "move serf/remote.keyring*",
         make=correct_only_the_lan_key,
         notice=Sites.doctor,
         repair=Sites.restart,

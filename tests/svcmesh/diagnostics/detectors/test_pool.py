@@ -31,8 +31,10 @@ def test_an_agent_in_its_pool_has_no_problem() -> None:
 def test_isolated_agent_is_reported_with_join_error_and_advice() -> None:
     (text,) = messages(PoolFacts(is_isolated=True, joins=[OTHER_KEY]))
     advice = (
-        "This agent's gossip key differs from the cluster's. Correct encrypt, delete "
-        "serf/*.keyring* in its data_dir (those files take precedence), and restart it."
+        "This agent's gossip key differs from the cluster's. On the agent with the wrong key, "
+        "which after a restore is the new server, correct encrypt, move serf/*.keyring* out of the "
+        "data_dir (those files take precedence), and restart it. Keep the files, which may have "
+        "the last copy of a key."
     )
     assert text == (
         "n1: cannot reach any other agent, and serves only its local state (joining the cluster "

@@ -11,7 +11,7 @@ from svcmesh.diagnostics.detectors.store import ConsulOutage, StoreFacts, store_
 from svcmesh.diagnostics.findings import Facts, problems_of
 from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Severity, format_problem
-from svcmesh.store.server.no_leader import NoLeaderCause, NoLeaderDiagnosis
+from svcmesh.store.server.no_leader import NoLeaderCause, NoLeaderDiagnosis, uncertain
 
 TAG = StoreTag(1, "cluster-id")
 SERVERS = [KnownServer("a", "n1", ("10.0.0.1", 8300), 3, ServerLiveness.ALIVE, store=TAG)]
@@ -87,7 +87,17 @@ def test_recovery_is_suggested_only_if_a_server_has_failed() -> None:
     failed = KnownServer("b", "n2", ("10.0.0.2", 8300), 3, ServerLiveness.FAILED)
     assert "elect a leader in seconds" in messages(StoreFacts(SERVERS))[0]
     assert "Restart n2. If their disks are lost" in messages(StoreFacts([*SERVERS, failed]))[0]
-    assert messages(StoreFacts([failed]))[0].endswith("restore a backup on a new server.")
+    assert "-restore" not in messages(StoreFacts([*SERVERS, failed]))[0]
+
+
+@pytest.mark.parametrize("names", [["n1"], ["n1", "n2", "n3"]])
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_restore_is_suggested_if_all_servers_have_failed(names, is_confirmed) -> None:
+    lost = [KnownServer(one, one, (one, 8300), 0, ServerLiveness.FAILED) for one in names]
+    diagnosis = None if is_confirmed else uncertain(names)
+    (message,) = messages(StoreFacts(lost, no_leader_diagnosis=diagnosis))
+    assert "svcmesh init -restore" in message
+    assert "raft recover" not in message
 
 
 def test_unreadable_server_name_is_hidden() -> None:
