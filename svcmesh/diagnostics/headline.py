@@ -33,9 +33,20 @@ def headline(problems: Sequence[Problem], *, has_discovery: bool = False) -> str
     if not problems:
         return ""
     text = _summarize(problems)
+    if (served := _served_by_failover(problems)) and not problems[0].is_listed_first:
+        text += f"; a failover answers for {_names(served)}"
     if has_discovery and _is_store_down(problems) and not problems[0].is_listed_first:
         text += "; service discovery continues on this agent"
     return replace_unprintable(text, keep="")
+
+
+def _served_by_failover(problems: Sequence[Problem]) -> list[Problem]:
+    """Return the outages of services whose own name still has an answer from its routing policy."""
+    names = {one.name.lower() for one in problems if one.is_failover}
+    outages = (one for one in problems if one.severity is Severity.OUTAGE)
+    return [
+        one for one in outages if one.subject is Subject.SERVICE and _name(one).lower() in names
+    ]
 
 
 def _is_store_down(problems: Sequence[Problem]) -> bool:
@@ -52,6 +63,7 @@ def _summarize(problems: Sequence[Problem]) -> str:
     groups = _leading_groups([*_groups(problems)])
     text = _describe_lookup_name(groups) or _describe_groups(groups)
     covered = {problem.ref for group in groups for problem in group}
+    covered.update(problem.ref for problem in _served_by_failover(problems))
     if _is_store_down(problems):
         # This built-in service only lists the servers.
         covered.add(Ref(Subject.SERVICE, SERVER_SERVICE))

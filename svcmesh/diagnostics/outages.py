@@ -75,6 +75,8 @@ class Unanswered(Struct, frozen=True):
     """A prepared query's name, such as `db.query`, and its row, to check against ACLs."""
     datacenter: str = ""
     """Empty unless the name is in another datacenter."""
+    is_datacenter_unknown: bool = False
+    """Whether that datacenter was removed from the WAN pool, or has not joined it."""
 
 
 class Outages:
@@ -195,8 +197,8 @@ class Outages:
         found = []
         for routed in await self._without_answer(aliases):
             asked, (target,) = names[int(routed.policy.id)], lacking_targets(routed)
-            if isinstance(target.result, ServicePool) and not target.result.absence:
-                # The datacenter has been removed.
+            is_unknown = isinstance(target.result, ServicePool) and not target.result.absence
+            if is_unknown:
                 is_withdrawn = not self._has_failed.get(target.of.target.datacenter)
             else:
                 is_withdrawn = are_targets_withdrawn(self._view, self._log, routed)
@@ -208,6 +210,7 @@ class Outages:
                     since_utc=asked.failing_since_utc or None,
                     blames=blamed_for(routed, self._view, self._log),
                     datacenter=target.of.target.datacenter,
+                    is_datacenter_unknown=is_unknown,
                 )
             )
         return found

@@ -136,6 +136,8 @@ class Problem(Struct, frozen=True):
     """For a node whose agent has failed, whether its host still responds. Otherwise None."""
     lookup_name: str = ""
     """The name that has the outage, such as `primary.db`, if its service may still be up."""
+    is_failover: bool = False
+    """True for a routing policy that answers with the healthy instances of a failover target."""
 
     @property
     def ref(self) -> Ref:

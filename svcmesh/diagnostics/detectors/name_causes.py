@@ -94,6 +94,8 @@ def _describe_failure(cause: Cause) -> str:
 
 
 def _reason_without_instances(name: Unanswered) -> str:
+    if name.is_datacenter_unknown:
+        return f"the datacenter {name.datacenter} is unknown"
     if name.datacenter:
         return f"{name.datacenter} {SILENT if name.blames else 'has no healthy instance'}"
     if name.lost.failing or name.lost.departed:

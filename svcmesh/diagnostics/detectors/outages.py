@@ -82,12 +82,12 @@ def with_unanswered(
 def _without_instance(name: Unanswered, severity: Severity) -> Problem:
     what = f"the name {name.name}" if name.name else "a prepared query"
     instance = "instance in service" if name.is_withdrawn else "healthy instance"
+    text, advice = f"has no {instance} for {what}, which is still looked up", _CLIENTS
+    if name.is_datacenter_unknown:
+        text = f"is still looked up as {name.name}, but the datacenter {name.datacenter} is unknown"
+        advice = f"Unless {name.datacenter} was retired, run `svcmesh join -wan`. {_CLIENTS}"
     return ProblemSource(Subject.SERVICE, name.service).problem(
-        severity,
-        f"has no {instance} for {what}, which is still looked up",
-        _CLIENTS,
-        since_utc=name.since_utc,
-        is_predicate=True,
+        severity, text, advice, since_utc=name.since_utc, is_predicate=True
     )
 
 

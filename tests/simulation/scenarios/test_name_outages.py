@@ -111,6 +111,31 @@ def test_outage_in_another_datacenter_starts_with_the_first_failed_lookup(cluste
     assert abs((time_of(outage) - time_of(failure)).total_seconds()) < 10
 
 
+def test_headline_says_that_a_failover_answers_for_a_service_that_is_down(cluster):
+    (s1,) = cluster.start("s1")
+    for name in "web", "spare", "db":
+        s1.register(name, 80)
+    s1.put("routing/web", {"Targets": [{"Name": "web", "Weight": 1}], "Failover": ["spare"]})
+    for name, note in ("db", "full"), ("web", "crashed"):
+        s1.put(f"agent/check/fail/service:{name}?note={note}")
+    headline, _ = ask(cluster, s1, "web.service")
+    assert headline == "web is down: crashed; db is down too; a failover answers for web"
+
+
+def test_outage_in_a_removed_datacenter_names_that_datacenter(cluster):
+    s1, t1 = cluster.start("s1 t1")
+    t1.register("db", 5432)
+    ask(cluster, s1, "db.service.dc2")
+    t1.kill()
+    for _ in range(6):
+        ask(cluster, s1, "db.service.dc2")
+    s1.put("agent/force-leave/t1.dc2?wan=1")
+    ask(cluster, s1, "db.service.dc2")
+    headline, (outage,) = ask(cluster, s1, "db.service.dc2")
+    assert headline == "db.service.dc2 is down: the datacenter dc2 is unknown"
+    assert "svcmesh join -wan" in outage["Advice"]
+
+
 def test_overview_names_what_a_primary_takes_down_and_the_queries_that_fail_over(cluster):
     s1, c1, c2 = start(cluster)
     c2.register("orders", 80, Check={"CheckID": "orders", "TTL": "1h", "Status": "passing"})

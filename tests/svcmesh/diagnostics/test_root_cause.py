@@ -109,6 +109,14 @@ def test_only_services_can_blame_a_service_with_passing_checks(subject, blamed) 
             ],
             "db1 does not answer, taking down web",
         ),
+        (
+            [
+                service("db", at=2),
+                service("web"),
+                Problem(Severity.WARNING, Subject.ROUTING, "web", "", is_failover=True),
+            ],
+            "db is down; a failover answers for web",
+        ),
         ([node("n2", "db")], "n2 does not answer"),
         (
             [node("n2", "db"), service("db", Ref(Subject.NODE, "n2"))],
