@@ -237,3 +237,22 @@ async def test_lagging_server_serves_only_lookups():
         assert resolver.dns.token == await resolver.find_accessor_for_lookup(f"of-{SECRET}")
         # These two can register Docker containers and Kubernetes services.
         assert resolver.default.token is resolver.agent.token is None
+
+
+@in_virtual_time
+async def test_lagging_server_hides_nothing_while_acls_are_not_enforced():
+    async with restarted_agent(is_lenient=lambda: True) as (server, agent):
+        server.hear_leader()
+        by_secret = await agent.acl_resolver.find_for_lookup("")
+        assert by_secret.authorizer.allows(Resource.SERVICE, AccessLevel.READ, "web")
+        assert await agent.acl_resolver.find_accessor_for_lookup(by_secret.accessor) is by_secret
+
+
+@in_virtual_time
+async def test_token_that_shares_the_agent_master_secret_can_still_be_revoked():
+    async with restarted_agent(f'tokens {{ agent_master = "{SECRET}" }}') as (server, agent):
+        resolver = agent.acl_resolver
+        assert not await resolver.is_outdated(SECRET, await resolver.find(SECRET))
+        combined = await resolver.find(SECRET, of_agent=True)
+        await server.catch_up(delete(SECRET))
+        assert await resolver.is_outdated(SECRET, combined, of_agent=True)

@@ -118,3 +118,11 @@ async def test_hinted_copy_exists_from_three_seconds_until_it_is_obsolete(end):
         assert server.hinted_acls.copy is not None
         await end(server)
         assert server.hinted_acls.copy is None
+
+
+@in_virtual_time
+async def test_kv_writes_are_skipped():
+    async with restarted(committed=[create("a"), KEY]) as server:
+        await server.hinted_acls.settle()
+        copy = server.hinted_acls.copy
+        assert (copy.index, copy.state.index) == (2, 1)
