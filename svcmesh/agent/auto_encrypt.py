@@ -19,6 +19,7 @@ from svcmesh.acl.agent_tokens import MISSING_TOKEN
 from svcmesh.acl.resolver import NOT_FOUND, is_denial
 from svcmesh.acl.rpc_methods import NodeRpc
 from svcmesh.agent.rpc import AgentRpc
+from svcmesh.agent.saved_certificate import SavedCertificate
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.threads import import_in_thread
@@ -171,6 +172,7 @@ class CertificateRenewer:
     def __init__(
         self,
         rpc: AgentRpc,
+        disk: GroupCommitter,
         servers: Callable[[], Sequence[Address]],
         token: Callable[[], str],
         *,
@@ -181,8 +183,9 @@ class CertificateRenewer:
         """Create the renewer. `is_enabled` returns False while Consul servers are authoritative."""
         self._rpc, self._servers, self._token = rpc, servers, token
         self._node_name, self._is_enabled, self._rng = node_name, is_enabled, rng
+        self._saved = SavedCertificate(rpc, disk)
         self._issued: Issued | None = None
-        """The certificate in use."""
+        """The certificate in use, if it was issued to this process."""
         self._renew_utc = 0.0
         self._rejections_seen = 0
         self.failures: Mapping[str, str] = {}
@@ -212,6 +215,7 @@ class CertificateRenewer:
 
     def _discard(self) -> None:
         """Go back to `cert_file`, for example after a rollback to Consul."""
+        self._saved.discard()
         if self._issued is not None:
             self._rpc.use_certificate(b"")
         self._issued, self._renew_utc, self.failures = None, 0.0, {}
@@ -239,7 +243,13 @@ class CertificateRenewer:
             is_needed = self._is_due() or self._may_end_rejections(issued)
             if is_needed:
                 self._rpc.use_certificate(issued.certificate + private_key)
+                self._saved.replace(issued.certificate + private_key)
         except SvcmeshError as error:
+            if is_denial(error):
+                self._saved.discard()
+            elif isinstance(error, RpcError) and error.code == ErrorCode.UNSIGNED:
+                # The server has accepted the token, so it would issue a certificate if it could.
+                self._saved.use()
             self._rpc.pool.certificate_denial = denial = _denial(error)
             advice = f". {MISSING_TOKEN}" if denial == UNKNOWN_TOKEN else ""
             failures = {"auto_encrypt": f"cannot obtain a certificate: {error}{advice}"}

@@ -12,6 +12,8 @@ from svcmesh.agent import auto_encrypt
 from svcmesh.agent.auto_encrypt import CertificateIssuer, CertificateRenewer
 from svcmesh.config import load_config
 from svcmesh.errors import ConfigError, SvcmeshError
+from svcmesh.lib.disk.data_dir import DataDir
+from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.migration.host.preflight import advice
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.tls.client_ca import ClientCa, generate_key
@@ -42,7 +44,7 @@ def test_certificate_is_renewed_before_it_expires_and_only_after_the_cutover(
     monkeypatch.setattr(auto_encrypt, "import_in_thread", nothing)
     monkeypatch.setattr(auto_encrypt, "time", SimpleNamespace(time=now))
     rpc: Any = SimpleNamespace(
-        pool=SimpleNamespace(counters=Counter()),
+        pool=SimpleNamespace(counters=Counter(), awaits_certificate=True),
         enrollment_policy=lambda: None,
         enrollment_proofs=lambda _: [],
         use_certificate=lambda _: installed.append(now()),
@@ -51,7 +53,7 @@ def test_certificate_is_renewed_before_it_expires_and_only_after_the_cutover(
     async def scenario() -> None:
         nonlocal is_cut_over
         renewer = CertificateRenewer(
-            rpc, lambda: [("server", 1)], str,
+            rpc, GroupCommitter(DataDir(None)), lambda: [("server", 1)], str,
             node_name="web", is_enabled=lambda: is_cut_over, rng=Random(1),
         )  # fmt: skip
         task = asyncio.create_task(renewer.run())
@@ -98,7 +100,13 @@ def test_rejected_certificate_is_replaced_after_a_ca_rotation_or_a_clock_correct
         )
         return auto_encrypt.Issued(certificate, ca.id, HOUR_S)
 
-    pool = SimpleNamespace(call=sign, watchdog=IdleWatchdog(), close=nothing, counters=Counter())
+    pool = SimpleNamespace(
+        call=sign,
+        watchdog=IdleWatchdog(),
+        close=nothing,
+        counters=Counter(),
+        awaits_certificate=True,
+    )
     monkeypatch.setattr(auto_encrypt, "RpcPool", lambda policy: pool)
     monkeypatch.setattr(auto_encrypt, "import_in_thread", nothing)
     monkeypatch.setattr(auto_encrypt, "time", SimpleNamespace(time=lambda: now_utc))
@@ -111,7 +119,7 @@ def test_rejected_certificate_is_replaced_after_a_ca_rotation_or_a_clock_correct
 
     async def scenario() -> None:
         renewer = CertificateRenewer(
-            rpc, lambda: [("server", 1)], str,
+            rpc, GroupCommitter(DataDir(None)), lambda: [("server", 1)], str,
             node_name="web", is_enabled=lambda: True, rng=Random(1),
         )  # fmt: skip
         task = asyncio.create_task(renewer.run())
@@ -135,7 +143,10 @@ def test_each_new_reason_for_a_failure_is_logged_once(
             raise SvcmeshError(f"{server[0]} timed out")
         raise RpcError("refused", "Permission denied")
 
-    pool, denied_at = SimpleNamespace(call=sign, watchdog=IdleWatchdog(), close=nothing), 0.0
+    pool = SimpleNamespace(
+        call=sign, watchdog=IdleWatchdog(), close=nothing, awaits_certificate=True
+    )
+    denied_at = 0.0
     monkeypatch.setattr(auto_encrypt, "RpcPool", lambda policy: pool)
     monkeypatch.setattr(auto_encrypt, "import_in_thread", nothing)
     rpc: Any = SimpleNamespace(
@@ -146,7 +157,7 @@ def test_each_new_reason_for_a_failure_is_logged_once(
         nonlocal denied_at
         denied_at = asyncio.get_running_loop().time() + 300
         renewer = CertificateRenewer(
-            rpc, lambda: [("s1", 1), ("s2", 1)], str,
+            rpc, GroupCommitter(DataDir(None)), lambda: [("s1", 1), ("s2", 1)], str,
             node_name="web", is_enabled=lambda: True, rng=Random(1),
         )  # fmt: skip
         task = asyncio.create_task(renewer.run())
