@@ -109,9 +109,12 @@ async def _replicate_when_enabled(
     await replicate()
 
 
-def mesh_facts(mesh: Mesh, *, has_access_control: bool) -> MeshFacts:
-    """Collect the service mesh facts for diagnostics, such as overdue leaf certificates."""
-    now, authority = time.time(), mesh.known.table.authority
+def mesh_facts(mesh: Mesh, *, has_access_control: bool, is_catching_up: bool) -> MeshFacts:
+    """Collect the service mesh facts for diagnostics, such as overdue leaf certificates.
+
+    The CA of a server that `is_catching_up` is ignored, because it may have been replaced long ago.
+    """
+    now, authority = time.time(), None if is_catching_up else mesh.known.table.authority
     root = None if authority is None else authority.roots[0]
     signing_problem, intermediate_expires_s_utc = _examine_signer(authority)
     return MeshFacts(

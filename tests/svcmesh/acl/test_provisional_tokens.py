@@ -256,3 +256,13 @@ async def test_token_that_shares_the_agent_master_secret_can_still_be_revoked():
         combined = await resolver.find(SECRET, of_agent=True)
         await server.catch_up(delete(SECRET))
         assert await resolver.is_outdated(SECRET, combined, of_agent=True)
+
+
+@in_virtual_time
+async def test_cached_leaf_is_served_before_a_migrated_ca_is_loaded(monkeypatch):
+    async with restarted_agent() as (_, agent):
+        await agent.mesh.leaves.find("web", SECRET)
+        monkeypatch.setattr(type(agent.mesh), "is_enabled", False)
+        for service, status in ("web", 200), ("db", 500):
+            path = f"/v1/agent/connect/ca/leaf/{service}"
+            assert (await DirectApi(agent).get(path, token=SECRET)).status == status

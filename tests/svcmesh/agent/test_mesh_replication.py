@@ -125,17 +125,20 @@ def test_failing_renewal_is_reported_before_the_leaf_expires(life_min, age_min, 
     leaf = ServiceLeaf("web", "", "", Leaf("", "", "", began, began + 60 * life_min), 1, "", began)
     known = SimpleNamespace(table=SimpleNamespace(authority=None))
     mesh = SimpleNamespace(known=known, leaves=SimpleNamespace(all=[leaf]))
-    assert bool(mesh_facts(mesh, has_access_control=True).overdue) is is_overdue
+    assert (
+        bool(mesh_facts(mesh, has_access_control=True, is_catching_up=False).overdue) is is_overdue
+    )
 
 
 def test_doctor_facts_show_a_key_that_does_not_match_its_certificate() -> None:
-    def facts(authority: object) -> MeshFacts:
+    def facts(authority: object, is_catching_up: bool = False) -> MeshFacts:
         known = SimpleNamespace(table=SimpleNamespace(authority=authority), age_s=0.0)
         mesh = SimpleNamespace(known=known, leaves=SimpleNamespace(all=[]))
-        return mesh_facts(mesh, has_access_control=True)
+        return mesh_facts(mesh, has_access_control=True, is_catching_up=is_catching_up)
 
     of_consul = imported(sample("secondary"))
     assert facts(of_consul).intermediate_expires_s_utc
+    assert not facts(of_consul, is_catching_up=True).intermediate_expires_s_utc
     assert not facts(of_consul).signing_problem
     assert not facts(replace(of_consul, key="")).signing_problem
     assert "does not match" in facts(replace(of_consul, intermediate="")).signing_problem
