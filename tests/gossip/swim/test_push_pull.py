@@ -68,6 +68,20 @@ def test_the_reply_is_merged_and_the_join_finished() -> None:
     assert of_type(PushPullFinished, effects) == [PushPullFinished(stream_id, address(7), None)]
 
 
+def test_neither_rumors_nor_a_join_of_the_own_address_count_as_a_member_list() -> None:
+    bench = Bench()
+    bench.receive(alive(7, 1))
+    stream_id, effects = bench.machine.join(MY_ADDRESS, now=bench.now)
+    (request,) = of_type(OpenPushPull, effects)
+    bench.machine.handle_push_pull_reply(stream_id, request.state, now=bench.now)
+    assert not bench.machine.has_member_list
+    for _ in range(2):
+        stream_id, _ = bench.machine.join(address(7), now=bench.now)
+        reply = PushPull(True, (node(7), node(8)))
+        bench.machine.handle_push_pull_reply(stream_id, reply, now=bench.now)
+        assert bench.machine.has_member_list
+
+
 def test_large_state_is_merged_in_batches_before_the_join_finishes() -> None:
     bench = Bench()
     stream_id, _ = bench.machine.join(address(0), now=bench.now)

@@ -333,6 +333,13 @@ def test_unknown_sync_phase_decodes_as_ready() -> None:
     assert decode_envelope_untrusted(payload, bytes_max=BYTES_MAX).message == Same()
 
 
+def test_buckets_of_an_earlier_release_decode_without_a_peer_count() -> None:
+    [(message, recorded)] = [row for row in RECORDED if isinstance(row[0], Buckets)]
+    payload = bytes.fromhex(f"809801{ENVELOPE}{recorded}c2")
+    decoded = decode_envelope_untrusted(payload, bytes_max=BYTES_MAX).message
+    assert (decoded, decoded.peer_count) == (message, 0)
+
+
 def test_compare_without_a_phase_is_accepted() -> None:
     payload = b"\x80" + msgpack.packb([1, "n", "id", 0, 1, 7, b"\x00" * 8])
     assert decode_envelope_untrusted(payload, bytes_max=BYTES_MAX).message == Compare(7, (0,))

@@ -372,6 +372,25 @@ def test_request_from_the_isolation_does_not_delay_the_sync_with_a_returned_peer
     assert set(agent.recipients(Compare)) == {"a", "b"}
 
 
+def test_timeouts_that_grew_during_an_isolation_do_not_delay_the_next_sync():
+    agent = Agent("a")
+    agent.replies.clear()
+    agent.run(100)
+    agent.clear()
+    agent.receive(Ack(0, 0, 0))
+    agent.run(SOON_S + 0.5)
+    assert agent.recipients(Compare) == ["a", "a"]
+
+
+@pytest.mark.parametrize(("silent", "partners"), [("bc", "a"), ("abc", "abc"), ("", "abc")])
+def test_cut_off_agent_compares_with_the_peers_in_reach_if_it_has_any(silent, partners):
+    agent = Agent("abc")
+    agent.replica.set_silent_members(frozenset("ab"))
+    agent.replica.set_silent_members(frozenset(silent))
+    agent.run(60)
+    assert set(agent.recipients(Compare)) == set(partners)
+
+
 def pauses_s(agent):
     times = [at for at, _, message in agent.sent if isinstance(message, Compare)]
     return [later - earlier for earlier, later in pairwise(times)]

@@ -18,11 +18,12 @@ from gossip.serf.events import (
     UserEventReceived,
     UserPayloadReceived,
 )
-from gossip.swim.effects import NameConflict
+from gossip.swim.effects import NameConflict, ReachChanged
 from gossip.types import Address
 from gossip.wire.messages import Alive
 from gossip.wire.serf_values import encode_tags
 from svcmesh.catalog.readiness import Doubt
+from svcmesh.catalog.replica.messages import Compare
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.cluster.lan.duplicate_ids import FILE, PREFIX, Identity
 from svcmesh.cluster.lan.failed_members import FailedMembersSnapshot, pack_failed_members
@@ -304,3 +305,12 @@ async def test_closing_stops_gossip_and_all_background_work():
     agent.catalog.cluster_ids = ()
     await asyncio.sleep(60)
     assert agent.catalog.cluster_ids == ()
+
+
+@virtual_time
+async def test_cut_off_agent_compares_its_catalog_only_with_the_members_in_reach():
+    agent = await LanAgent(server=False).start()
+    agent.gossip.see(*map(client, "abcd"))
+    agent.gossip.emit(ReachChanged(silent=frozenset("bcd"), reached=frozenset(["me", "a"])))
+    await asyncio.sleep(30)
+    assert {peer for peer, message in agent.catalog.sent if isinstance(message, Compare)} == {"a"}
