@@ -6,11 +6,9 @@ Each figure is the median time until every agent of the side has done the follow
     suspects  has a confirmed suspicion, or has declared them failed. A server waits for this
     fails     has declared them failed. A name without an instance in reach waits for this
 
-With --restart, one client restarts during the outage and joins a neighbor. The figures are then for
-that new process, which has never reached a host beyond the cut.
+Only gossip runs, without a catalog or DNS. `small_side_agents.py` measures restarts and changes.
 
     python -m bench.membership.small_side
-    python -m bench.membership.small_side --restart --side 2
     python -m bench.membership.small_side --members 1000 --side 10 --seeds 1 --limit 60
 """
 
@@ -23,14 +21,13 @@ from statistics import median
 
 from gossip.config import GossipConfig, SerfConfig, SwimConfig
 from gossip.serf import as_member
-from gossip.serf.events import Event, MemberFailed, MemberStatus
+from gossip.serf.events import Event, MemberFailed
 from gossip.swim.effects import ReachChanged, SuspicionConfirmed
 from svcmesh.simulate.member import SimulatedMember
 from svcmesh.simulate.pool import SimulatedPool
 
 STAGES = ("prefers", "suspects", "fails")
 SERVER_COUNT = 3
-RESTART_AFTER_S = 20
 
 
 def cut_off_side(member_count: int, side_count: int, seed: int) -> SimulatedPool:
@@ -50,31 +47,10 @@ def cut_off_side(member_count: int, side_count: int, seed: int) -> SimulatedPool
     return pool
 
 
-def restart_client(pool: SimulatedPool) -> SimulatedMember:
-    """Restart a client during the outage, and return it once it has its neighbor's member list."""
-    client, neighbor, *_ = pool.running()
-    pool.run_for(RESTART_AFTER_S)
-    client.crash()
-    client.restart()
-    client.join(neighbor)
-    has_joined = pool.run_until(
-        lambda: client.statuses().get(neighbor.name) is MemberStatus.ALIVE, limit_s=1, step_s=0.01
-    )
-    assert has_joined
-    return client
-
-
-def measure(pool: SimulatedPool, limit_s: float, *, restarts: bool) -> dict[str, float]:
+def measure(pool: SimulatedPool, limit_s: float) -> dict[str, float]:
     """Return the seconds until each stage is complete, or infinity after `limit_s`."""
-    viewers = [restart_client(pool)] if restarts else pool.running()
-    statuses = viewers[0].statuses()
-    far = {
-        one.name
-        for one in pool.members
-        if not one.is_running and statuses.get(one.name) is MemberStatus.ALIVE
-    }
-    if not far:
-        return dict.fromkeys(STAGES, 0.0)
+    viewers = pool.running()
+    far = {one.name for one in pool.members if not one.is_running}
     waiting = {stage: set(product(viewers, far)) for stage in STAGES}
     began_at, seconds = pool.clock.now, defaultdict(lambda: inf)
 
@@ -106,15 +82,12 @@ def main() -> None:
     parser.add_argument("--side", type=int, nargs="+", default=[1, 10])
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--limit", type=float, default=4000, help="simulated seconds for each run")
-    parser.add_argument("--restart", action="store_true", help="measure a restarted client")
     options = parser.parse_args()
-    if options.restart and min(options.side) < 2:
-        parser.error("--restart needs a --side of at least 2, so that the client has a neighbor")
     gc.set_threshold(500_000)
     for members, side in product(options.members, options.side):
         if side <= members - SERVER_COUNT:
             pools = (cut_off_side(members, side, seed + 1) for seed in range(options.seeds))
-            runs = [measure(pool, options.limit, restarts=options.restart) for pool in pools]
+            runs = [measure(pool, options.limit) for pool in pools]
             figures = (f"{stage} {median(run[stage] for run in runs):.1f} s" for stage in STAGES)
             print(f"{side} of {members}:", ", ".join(figures), flush=True)
 
