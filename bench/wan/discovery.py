@@ -13,6 +13,8 @@ PAIRS = 12
 INSTANCES, CHANGES, LOOKUPS = 300, 40, 5
 CHANGE_BYTES_MAX = 1000
 FAILOVER_S_MAX = 60.0
+OUTAGE_S = 15.0
+"""How long the link stays down after the failover, so that the connections across it close."""
 
 
 def register_external(agent: Agent, service: str, number: int) -> str:
@@ -88,7 +90,10 @@ def measure_traffic(dcs: TwoDataCenters) -> dict[str, Any]:
 
 
 def measure_silence(dcs: TwoDataCenters) -> dict[str, Any]:
-    """Cut the link, and time the failover from dc2 to dc3. None means that it did not happen."""
+    """Cut the link, and time the failover from dc2 to dc3, and the return after the repair.
+
+    None means that it did not happen.
+    """
     local, remote = dcs.dcs
     client, names = local.clients[0], {"prepared_query_s": "shop.query.consul"}
     service = {"Service": "shop", "Failover": {"Datacenters": ["dc2", "dc3"]}}
@@ -101,9 +106,9 @@ def measure_silence(dcs: TwoDataCenters) -> dict[str, Any]:
     def returns(name: str, address: str) -> bool:
         return client.dig(name, timeout_s=1.0).addresses == (address,)
 
-    def failover_s(name: str) -> float | None:
+    def switch_s(address: str, name: str) -> float | None:
         with suppress(TimeoutError):
-            return round(until(partial(returns, name, spare), FAILOVER_S_MAX, name, 0.05), 1)
+            return round(until(partial(returns, name, address), FAILOVER_S_MAX, name, 0.05), 1)
         return None
 
     with dcs.third_datacenter() as third, ThreadPoolExecutor() as workers:
@@ -113,6 +118,13 @@ def measure_silence(dcs: TwoDataCenters) -> dict[str, Any]:
             until(partial(returns, name, usual), 10.0, f"{name} returns dc2")
         time.sleep(2.0)
         dcs.cut()
-        took_s = dict(zip(names, workers.map(failover_s, names.values()), strict=True))
+        took_s = dict(
+            zip(names, workers.map(partial(switch_s, spare), names.values()), strict=True)
+        )
+        time.sleep(OUTAGE_S)
         dcs.restore_link()
-    return {**took_s, "is_good": all(one is not None and one <= 4 for one in took_s.values())}
+        return_s = dict(
+            zip(names, workers.map(partial(switch_s, usual), names.values()), strict=True)
+        )
+    is_fast = all(one is not None and one <= 4 for one in took_s.values())
+    return {**took_s, "return": return_s, "is_good": is_fast and None not in return_s.values()}

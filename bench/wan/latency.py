@@ -17,7 +17,7 @@ The parts and their expected results:
 - `traffic`: a change of a service with 300 instances costs less than 1 kB on the link for each
   server that watches it, however many agents use the service.
 - `silence`: within 4 s after the link is cut, a prepared query and a routing policy that used dc2
-  return a third datacenter. Run this part last.
+  return a third datacenter. They return dc2 again after the repair. Run this part last.
 
 The exit status is 1 if any expectation is not met.
 """
