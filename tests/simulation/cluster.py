@@ -58,9 +58,9 @@ class Cluster:
         """Start agents, wait until they have formed a cluster, and return their nodes.
 
         In `names`, such as "s1 s2 s3 c1 t1 d1", `s` and `c` are servers and clients in dc1, `t`
-        and `d` those in dc2, and `u` and `e` those in dc3. The first server of each datacenter is
-        its leader. `secure` selects the settings of `svcmesh init`: encryption, TLS and ACLs.
-        Requests then have a management token. A later call adds agents to the cluster.
+        and `d` those in dc2, and `u` and `e` those in dc3; `ROLES` has more. The first server of
+        each datacenter is its leader. `secure` selects the settings of `svcmesh init`: encryption,
+        TLS and ACLs. Requests then have a management token. A later call adds agents.
         """
         return self.launch(self.add(names, **settings), secure=secure)
 
