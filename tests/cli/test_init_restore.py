@@ -1,18 +1,23 @@
-"""The key archive of `init -restore`. `tests/interop/test_init_restore.py` has real snapshots."""
+"""The input of `init -restore`. `tests/interop/test_init_restore.py` has real snapshots."""
 
 import gzip
 import tarfile
 from io import BytesIO
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 
 from cli.commands.init.host import Host, Identity
 from cli.commands.init.options import Options
 from cli.commands.init.restore import key_archive
+from cli.commands.init.restore.errors import UnusableFileError
 from cli.commands.init.restore.key_archive import read_config_dir_untrusted
 from cli.commands.init.restore.lost_server import KEPT, LostServer
+from cli.commands.init.restore.saved_tokens import SavedTokens
 from cli.commands.init.settings import render_settings
+from svcmesh.acl.join_tokens import JoinRole, JoinTokenRecord
+from svcmesh.acl.records import GLOBAL_MANAGEMENT, NodeIdentity, Token
 from svcmesh.agent.enrollment.messages import Grant, ServerSecrets
 from svcmesh.config.settings.agent import BY_PATH
 from svcmesh.config.sources import read_fragments
@@ -66,6 +71,7 @@ def test_leftovers_are_ignored_and_other_files_are_named():
     extras = {
         "svcmesh.hcl": (tarfile.LNKTYPE, "etc/svcmesh.d/svcmesh.hcl.bak"),
         "._svcmesh.hcl": b"\0\5",
+        "examples/server.hcl": b"?",
         "old/svcmesh.hcl": b"?",
         "linked.hcl": (tarfile.SYMTYPE, "../web/web.hcl"),
         "db.json": b'{"service": {"name": "db"}}',
@@ -97,6 +103,31 @@ def test_size_of_the_content_is_limited(monkeypatch, pack):
     monkeypatch.setattr(key_archive, "KEY_ARCHIVE", FileLimit("an archive", 20_000))
     with pytest.raises(FileTooLargeError):
         read(pack(archive(FILES | {"a": bytes(15_000), "b": bytes(15_000)})))
+
+
+def test_management_token_is_the_known_one_or_else_the_oldest_permanent_global_one():
+    def token(name, **fields):
+        return Token(name, **{"secret": str(uuid4()), "policies": (GLOBAL_MANAGEMENT,)} | fields)
+
+    unusable = [token("narrow", policies=()), token("not a UUID", secret="root")]
+    worse = [token("local", is_local=True), token("expiring", expires_ns_utc=1)]
+    newer, older = token("newer", create_index=9), token("older", create_index=8)
+    saved = SavedTokens([*unusable, *worse, newer, older], [])
+    assert saved.management_token([one.secret for one in unusable]) == older
+    assert saved.management_token([newer.secret]) == newer
+    with pytest.raises(UnusableFileError, match="no management token"):
+        SavedTokens(unusable, []).management_token([])
+
+
+def test_only_servers_of_this_datacenter_are_listed_for_removal():
+    def token(node, suffix="", datacenter="dc1"):
+        identity = NodeIdentity(node, datacenter)
+        return Token(node, description=f"Agent token of {node}{suffix}", nodes=(identity,))
+
+    tokens = [token("s1"), token("t1", datacenter="dc2")]
+    tokens += [token("s2", " (join token server)"), token("c1", " (join token client)")]
+    join_tokens = [JoinTokenRecord(role.value, role, b"", "") for role in JoinRole]
+    assert SavedTokens(tokens, join_tokens).servers("dc1") == {"s1", "s2"}
 
 
 @pytest.fixture

@@ -100,7 +100,9 @@ class LostServer:
             for path, source in self._sources.items()
             if source.services or source.checks or source.watches or source.entries
         ]
-        return definitions + sorted(str(path) for path in unused if not is_leftover(path.name))
+        # The Debian package installs the examples.
+        own = (path for path in unused if not path.is_relative_to("examples"))
+        return definitions + sorted(str(path) for path in own if not is_leftover(path.name))
 
     def _check_role(self) -> None:
         if not self.settings.boolean("server"):

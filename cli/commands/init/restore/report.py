@@ -29,25 +29,27 @@ def report_restore(host: Host, backup: Backup) -> None:
         _paragraph("Warning: ", warning)
     _paragraph(
         "",
-        "Complete the recovery in this order, and restart no client. Do not continue after an "
-        f"error. On each host, set {MANAGEMENT_VARIABLE} to the token in {host.management_file}.",
+        "If a gossip key, the CA or the management token was rotated after the backup, first read "
+        f'"If the backup is outdated" in {MANUAL}.',
+    )
+    echo()
+    _paragraph(
+        "",
+        "Complete the recovery in this order, and do not continue after an error. Restart no "
+        f"client, and start no lost server. On each host, set {MANAGEMENT_VARIABLE} to the token "
+        f"in this host's {host.management_file}.",
     )
     for number, (text, *commands) in enumerate(_steps(backup, config), 1):
         _paragraph(f"{number}. ", text)
         for command in commands:
             echo(f"       {replace_unprintable(command, keep='')}")
-    _paragraph(
-        "",
-        "Do not start the lost servers again. If a gossip key or a token was rotated after the "
-        f'backup, first read "If the backup is outdated" in {MANUAL}.',
-    )
 
 
 def _warnings(host: Host, backup: Backup, config: AgentConfig) -> Iterator[str]:
     lost, token = backup.lost, backup.management
     (written,) = read_files([host.settings_file], None)
     if settings := lost.omitted_settings(written.values):
-        yield f"These settings in the archive were not kept: {', '.join(settings)}."
+        yield f"These settings in the archive were omitted or replaced: {', '.join(settings)}."
     if files := lost.omitted_files():
         yield f"Not copied from the archive: {', '.join(files)}."
     if token.secret != lost.management_secret:
@@ -85,11 +87,13 @@ def _steps(backup: Backup, config: AgentConfig) -> Iterator[tuple[str, ...]]:
     )
     yield (
         "If there are other datacenters, join one of their servers from this host, once `svcmesh "
-        "catalog services` here lists the clients' services. Repeat a refused join.",
+        "catalog services` here lists the clients' services. Repeat a refused join. Their global "
+        "tokens then revert to the snapshot too.",
         f"svcmesh join -wan {shlex.join(remote) or 'REMOTE_SERVER'}",
     )
     yield (
-        "On that client, remove each lost server that `svcmesh members` lists. The backup names:",
+        "On that client, remove each server that `svcmesh members` lists as failed. The backup "
+        "suggests these:",
         *(shlex.join(["svcmesh", "force-leave", name]) for name in servers),
     )
     yield (
@@ -104,7 +108,7 @@ def _steps(backup: Backup, config: AgentConfig) -> Iterator[tuple[str, ...]]:
         f"{TOKEN_VARIABLE}=TOKEN svcmesh init -join={rpc_address} -server",
     )
     yield (
-        "Update retry_join and retry_join_wan on the other hosts. Delete the lost servers' agent "
+        "Update retry_join and retry_join_wan on all hosts. Delete the lost servers' agent "
         "tokens, and the tokens that you revoked after the snapshot.",
     )
     yield (
