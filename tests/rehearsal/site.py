@@ -26,6 +26,7 @@ from tests.networks import temporary_network
 
 ADDRESSES = {f"s{number}": f"10.0.0.{number}" for number in (1, 2, 3, 4)}
 ADDRESSES |= {"w1": "10.0.0.7", "w2": "10.0.0.8", "lb": "10.0.0.9", "spare": "10.0.0.10"}
+ADDRESSES |= {"r1": "10.0.0.11", "r2": "10.0.0.12", "r3": "10.0.0.13", "far": "10.0.0.20"}
 HASTE = 3
 """Alerts fire this many times sooner than shipped, so planned work has less time to end."""
 SCRAPE_S = 3

@@ -1,4 +1,4 @@
-"""The steps of the rehearsal, in order. Each leaves the site as it was, so any can run alone.
+"""The steps of the rehearsal, in order. Any can run alone: only the last changes the site.
 
 Uncommitted changes are not part of the package. The hosts' journals are saved beside their
 directories in pytest's temporary directory.
@@ -18,6 +18,7 @@ from tests.interop.packaged_cluster import Host
 from tests.interop.processes import require_program, wait_until
 from tests.interop.releases import UPGRADED_RELEASE, debian_package
 from tests.interop.test_package_upgrade import repeating
+from tests.rehearsal import recovery
 from tests.rehearsal.site import HASTE, WITHIN_S, Site, secret_in, write
 
 pytestmark = [pytest.mark.rehearsal, pytest.mark.filterwarnings("ignore::ResourceWarning")]
@@ -278,3 +279,44 @@ def test_failure_of_all_scrapes_is_not_reported_as_a_missing_leader(site: Site) 
     assert "SvcmeshNoLeader" not in site.pages()
     write(site.lb, file, site.ca_certificate())
     site.wait_until_quiet()
+
+
+# -- the loss of all servers: no lookup fails, and everything works afterward ----------------------
+
+
+def test_recovery_from_the_loss_of_all_servers(site: Site) -> None:
+    far, lost = recovery.add_datacenter(site), site.servers
+    reader = secret_in(site.admin("svcmesh acl token create -service-identity=db"))
+    roots = recovery.api(site.w1, "connect/ca/roots", reader)["ActiveRootID"]
+    site.admin("svcmesh kv put disaster survived; svcmesh routing set -target=gone.db data")
+    new = site.boot("r1")
+    site.install(new)
+    recovery.copy_backup(site, to=new)
+    site.admin("svcmesh routing set -target=db data")
+
+    local, remote = ("db.service", "data.service"), "api.service.dc2"
+    with recovery.no_failed_lookup(
+        *((host, name, site.w1) for host in site.clients for name in local),
+        *((host, remote, far) for host in site.clients),
+        (far, "db.service.dc1", site.w1),
+    ):
+        for server in lost:
+            site.set_connected(server, is_connected=False)
+        for server in lost:
+            server.machine.shell("systemctl stop svcmesh")
+        recovery.repeat(site, site.w1, "svcmesh doctor | grep -e -restore")
+        recovery.restore_and_connect(site, new, lost=lost, remote=far)
+        site.s1, site.servers = new, [new]
+        for host in *site.clients, far:
+            read = "svcmesh kv get -datacenter=dc1 disaster"
+            assert recovery.repeat(site, host, read) == "survived\n"
+        site.servers += [join(site, name, "server") for name in ("r2", "r3")]
+        recovery.delete_agent_tokens(site, lost=lost)
+        recovery.enable_backups_and_monitoring(site, lost=lost)
+
+    site.w1.machine.shell("systemctl restart svcmesh")
+    recovery.repeat(site, site.w1, "svcmesh kv put disaster over")
+    assert recovery.api(site.w1, "connect/ca/roots", reader)["ActiveRootID"] == roots
+    assert recovery.api(site.w1, "agent/connect/ca/leaf/db", reader)["Service"] == "db"
+    site.wait_for_traffic("blue on w1")
+    wait_until(lambda: not site.pages(), what=site.first_line_of_doctor, within_s=WITHIN_S)
