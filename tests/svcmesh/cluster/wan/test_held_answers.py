@@ -7,7 +7,7 @@ import pytest
 
 from svcmesh.cluster.wan import held_answers
 from svcmesh.cluster.wan.errors import UnreachableError
-from svcmesh.cluster.wan.held_answers import HOLD_S
+from svcmesh.cluster.wan.held_answers import HOLD_S, HeldAnswers
 from svcmesh.cluster.wan.messages import AwaitSilence
 from svcmesh.cluster.wan.paths import WanPaths
 from svcmesh.cluster.wan.silence import IN_USE_S, SILENT_S
@@ -142,3 +142,27 @@ async def test_response_to_a_ping_ends_a_held_query_at_once(unanswered_s, known)
     pool.received_bytes = lambda *_: 1
     paths.note_response("dc2")
     assert await asyncio.wait_for(query, 0.01) is False
+
+
+@in_virtual_time
+@pytest.mark.parametrize(("answer", "call_count"), [(False, 1), (True, 2), (None, 2)])
+async def test_unused_answer_is_held_once_unless_the_server_hears_the_datacenter(
+    answer, call_count
+):
+    held = HeldAnswers(pool := ScriptedPool(a=[answer, (HOLD_S, answer)]))
+    assert await held.ask(address("a"), "dc2", timeout_s=1) is answer
+    await asyncio.sleep(3 * HOLD_S)
+    assert (len(pool.calls), len(asyncio.all_tasks())) == (call_count, 1)
+
+
+@in_virtual_time
+async def test_query_keeps_waiting_if_a_change_is_undone_before_it_wakes():
+    paths = WanPaths(pool := ScriptedPool())
+    paths.update(["dc2"])
+    paths["dc2"].note_ping([REMOTE], 0.1)
+    query, sent_at = asyncio.create_task(paths.next_state("dc2", HOLD_S, known=None)), now()
+    await asyncio.sleep(1)
+    pool.received_bytes = lambda *_: 1
+    paths.note_response("dc2")
+    paths.update([])
+    assert (await query, round(now() - sent_at)) == (None, HOLD_S)
