@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
+from svcmesh.acl.resolver import UnknownTokenError
 from svcmesh.acl.rpc_methods import AuthorizedRpc
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.api.common.authorization import require
@@ -19,7 +20,7 @@ from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.search import SearchRequest, StoreSearch
 from svcmesh.store.state.commands import KvSet
 from tests.builders import new_acl_resolver
-from tests.svcmesh.api.acl_fakes import agent_with_acls, external
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, external
 from tests.svcmesh.api.direct import DirectApi
 from tests.svcmesh.integrations.xds.test_proxies import Envoy, connected, register
 from tests.svcmesh.store.restarted import create, delete, narrow, restarted
@@ -266,3 +267,34 @@ async def test_cached_leaf_is_served_before_a_migrated_ca_is_loaded(monkeypatch)
         for service, status in ("web", 200), ("db", 500):
             path = f"/v1/agent/connect/ca/leaf/{service}"
             assert (await DirectApi(agent).get(path, token=SECRET)).status == status
+
+
+@in_virtual_time
+async def test_read_without_a_token_is_confirmed_as_anonymous():
+    async with restarted_agent() as (_, agent):
+        assert (await DirectApi(agent).get("/v1/catalog/services")).status == 200
+
+
+@in_virtual_time
+async def test_blocking_read_is_compared_with_the_token_that_it_began_with():
+    async def handler(call):
+        require(call, Resource.NODE, AccessLevel.READ)
+        server.hear_leader(narrow(SECRET, 1))
+        call.identity.authorize(call, await server.source.find_latest(SECRET))
+        return Response(b"", {})
+
+    async with restarted_agent() as (server, agent):
+        api = DirectApi(agent)
+        api.endpoints.add("GET", "/test", handler, KNOWN, DcForwarding.LOCAL)
+        assert "token changed" in (await api.get("/test", token=SECRET)).text
+
+
+@in_virtual_time
+async def test_lookups_ignore_the_log_while_consul_resolves_tokens():
+    async with restarted_agent() as (server, agent):
+        own, consul = agent.acl_resolver.tokens, Tokens({})
+        resolver = new_acl_resolver(own, consul, node_name="n1", provisional=server.source)
+        with pytest.raises(UnknownTokenError):
+            await resolver.find_for_lookup(SECRET)
+        with pytest.raises(UnknownTokenError):
+            await resolver.find_accessor_for_lookup(f"of-{SECRET}")
