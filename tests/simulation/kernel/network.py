@@ -1,6 +1,7 @@
 """Hosts, and the network that carries packets between them."""
 
 from random import Random
+from typing import NamedTuple
 
 from tests.simulation.kernel.scheduler import scheduler
 
@@ -15,6 +16,12 @@ EVERYTHING, TCP, UDP = "everything", "tcp", "udp"
 """What a link can drop, apart from the traffic to one port."""
 UDP_FLOW_S, TCP_FLOW_S = 30, 5 * 86400
 """How long Linux's connection tracking remembers an idle flow."""
+
+
+class Connections(NamedTuple):
+    """The new TCP connections to a port. Dropping them leaves those from the other side working."""
+
+    port: int
 
 
 class Host:
@@ -70,7 +77,7 @@ class Network:
         self.hosts = {}
         """By IP address."""
         self.dropped = {}
-        """For a source and a destination name, a set of ports, protocols and `EVERYTHING`."""
+        """For a source and a destination name, the ports and other traffic that are dropped."""
         self.firewall = {}
         """For each blocked source and destination name, whether the firewall rejects or drops."""
         self.flows = None
@@ -126,6 +133,19 @@ class Network:
             return False
         self.flows[key] = scheduler.now + (TCP_FLOW_S if protocol == TCP else UDP_FLOW_S)
         return True
+
+    def drop_for(self, duration_s, link, traffic):
+        """Drop some traffic from a source to a destination name, for a limited time."""
+
+        def restore():
+            if remaining := self.dropped.pop(link, set()) - {traffic}:
+                self.dropped[link] = remaining
+
+        self.dropped.setdefault(link, set()).add(traffic)
+        scheduler.after(duration_s, restore)
+
+    def drops_connections(self, source, target, port):
+        return Connections(port) in self.dropped.get((source.rule_name, target.rule_name), ())
 
     def is_cut(self, first, second):
         """Return whether all packets between two hosts are dropped, in at least one direction."""

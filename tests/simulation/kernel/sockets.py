@@ -304,7 +304,7 @@ class TcpSocket(Socket):
         if self._is_gone():
             return
         target, gets_reply = self._find_path()
-        if gets_reply:
+        if gets_reply and not network.drops_connections(self.host, target, self.remote[1]):
             self._rtt_s = 2 * network.delay_s(self.host, target)
             network.send(scheduler.now + self._rtt_s, self.remote, self._establish, target)
         elif network.is_rejected(self.host, self.remote[0]):
