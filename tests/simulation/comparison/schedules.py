@@ -134,6 +134,9 @@ class _ScoredSteps(ReuseSteps):
         self.stop(node)
         self.start(node)
 
+    def _watch_starts(self, node):
+        """Do nothing, because the scorer makes all lookups."""
+
     def write(self, *_):
         """Do nothing, because the model's records are not scored."""
 

@@ -9,16 +9,19 @@ A schedule is a line of steps, such as `cluster s1 c1; write key c1 a 1; kill s1
     steps         Runs each step
     soak          Schedules of many days, and their additional steps
     returns       The steps for hosts without join addresses, or from another cluster
+    restarts      The steps for late joins, Raft snapshots and revoked tokens
     firewalls     The steps and time limits for firewalls between clients
     partitions    The steps and invariants for gradual partitions, zones and lost servers
     reuse         The steps and invariants for duplicate names and reused addresses
     state         What has happened so far, and which results that permits
-    observer      Applies the next five while time passes
+    observer      Applies the next six while time passes
     workload      Clients that run in the background
     impatience    Clients that disconnect during their requests
     probes        The invariants that hold during faults
     discovery     The invariant that discovery needs no quorum
+    revocation    The invariant that a revoked token reads nothing new
     convergence   The invariants that hold once the faults have ended
+    starts        The invariant that a starting agent gives the whole answer or an error
 
 The invariants use only DNS and HTTP. Every exemption from them cites the manual.
 """

@@ -6,8 +6,12 @@ a narrow token, and with a prepared query that has that token.
 
 from tests.simulation.model.records import port_of
 
-START_S = 15
-"""An agent that has started or resumed may wait this long for its peers and its tokens."""
+SHORT_WAIT_S = 3
+"""An agent that has started or resumed may wait this long for its tokens, or for a peer's reply."""
+SEARCH_S = 15
+"""If servers are silent, an agent may need this long to find a peer that is in reach."""
+ALONE_S = 22
+"""By this time, it has tried its former peers: catalog-guarantees.md#restart-without-peers"""
 TOKEN_SPREAD_S = 3
 """The time in which a new token reaches the disks of all agents."""
 QUERY = "with-token"
@@ -35,16 +39,32 @@ def must_read(state, node):
     # Without saved tokens, an agent needs a leader: acl.md#acls-during-a-server-outage
     if state.cluster.security and node in state.lost_tokens:
         return False
-    # A duplicate gets the name of a failed host: troubleshooting.md#duplicate-node-names-and-ids
-    if node in state.duplicated and node in state.faulty:
+    if not node.is_running or state.may_lack_name(node):
         return False
-    return node.is_running and state.cluster.now - node.running_since > START_S
+    return state.cluster.now - node.running_since > _wait_s(state, node)
+
+
+def _wait_s(state, node):
+    """Return for how long after its start or resumption an agent may respond with errors."""
+    if node not in state.syncing:
+        return SHORT_WAIT_S
+    if not (peers := state.synced_peers(node)):
+        return ALONE_S
+    # A server answers during the sync: catalog-guarantees.md#while-an-agent-starts
+    servers = set(state.cluster.servers(node.datacenter)) - {node}
+    return SHORT_WAIT_S if servers <= peers and node not in state.joined_late else SEARCH_S
+
+
+def _resolves_all_tokens(state, node):
+    # A server that is behind its leader serves only lookups: acl.md#acls-during-a-server-outage
+    return not (state.cluster.security and node in state.lagging)
 
 
 def must_write(state, node):
     """Return whether an agent must accept the writes that do not go through Raft."""
     # A write needs a disk: data-directory.md#disk-failures-and-data-corruption
-    return must_read(state, node) and not node.disk_error and "limits" not in node.settings
+    can_save = not node.disk_error and "limits" not in node.settings
+    return must_read(state, node) and can_save and _resolves_all_tokens(state, node)
 
 
 def must_answer(state, node, lookup):
@@ -54,9 +74,8 @@ def must_answer(state, node, lookup):
     """
     if lookup.datacenter != node.datacenter or not must_read(state, node):
         return False
-    intact = set(state.cluster.agents(node.datacenter)) - state.faulty - state.cut_off
-    if node in intact and len(intact) > 1:
-        return True  # It has neither restarted nor been alone.
+    if state.synced_peers(node):
+        return True  # Its catalog is complete, and it is not alone.
     certain, _ = state.instances(lookup, state.recent_values)
     has_own_or_external = any(host in (node, None) for host in certain.values())
     return has_own_or_external and node not in state.lost_records
@@ -78,7 +97,7 @@ def probe(state, node):
     for path, body in WRITES if must_write(state, node) else ():
         if (response := node.http("PUT", path, body, token=token)).status != 200:
             state.report("local-write", f"{path} on {node} gets {response}")
-    if token and denies_by_default(node):
+    if token and denies_by_default(node) and _resolves_all_tokens(state, node):
         response = node.http("PUT", "agent/service/register", {"Name": "other"}, token=token)
         if response.status != 403:
             state.report("local-denial", f"a forbidden registration on {node} gets {response}")

@@ -7,14 +7,14 @@ rules and time limits are those of docs/discovery/firewalls.md.
 import itertools
 
 from tests.simulation.kernel.network import network
-from tests.simulation.model.returns import ReturnSteps
+from tests.simulation.model.restarts import RestartSteps
 from tests.simulation.node import LEFT
 
 USUAL_S, AFTER_CHANGE_S = 2, 5
 SERVICE = "promise"
 
 
-class FirewallSteps(ReturnSteps):
+class FirewallSteps(RestartSteps):
     def __init__(self, state):
         super().__init__(state)
         self._ports = itertools.count(2000)
@@ -68,6 +68,7 @@ class FirewallSteps(ReturnSteps):
 
     def _time_departure(self, node, departure, ports):
         others = {agent: port for agent, port in ports.items() if agent is not node}
+        self._state.note_fault(node)
         if departure == "leave":
             self._state.withdraw(node)
             node.begin("PUT", "agent/leave")

@@ -2,7 +2,7 @@
 
 from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.log import logger
-from tests.simulation.model import probes
+from tests.simulation.model import probes, revocation
 from tests.simulation.model.convergence import Inspection, NotConvergedError
 from tests.simulation.model.impatience import ImpatientClients
 from tests.simulation.model.workload import WATCHED_PATHS, KvClients, Watcher
@@ -22,6 +22,8 @@ class Observer:
         self._state, self._cluster = state, state.cluster
         self._kv_clients = KvClients(state.cluster.nodes)
         self._impatient = ImpatientClients(state.cluster.nodes)
+        self._revoked_reads = {}
+        """The agent of each request in progress that has a revoked token."""
         self._watchers = []
         for node in state.cluster.nodes:
             first, *paths = scheduler.rng.sample(WATCHED_PATHS, WATCHERS_PER_AGENT)
@@ -81,7 +83,16 @@ class Observer:
             for client in filter(None, (*self._watchers, self._kv_clients)):
                 client.poll()
             self._impatient.poll(may_write=not is_settling)
-            self.probe(scheduler.rng.choice([*cluster.nodes, *self._state.last_affected * 2]))
+            node = scheduler.rng.choice([*cluster.nodes, *self._state.last_affected * 2])
+            self._use_revoked_token(node)
+            self.probe(node)
+
+    def _use_revoked_token(self, node):
+        state, reads = self._state, self._revoked_reads
+        for request in [one for one in reads if one.is_done()]:
+            revocation.check_read(state, reads.pop(request), request.wait())
+        if node.is_running and node in state.faulty:
+            reads |= dict.fromkeys(revocation.begin_reads(state, node), node)
 
     def probe(self, node):
         state, rng = self._state, scheduler.rng

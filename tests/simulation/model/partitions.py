@@ -19,6 +19,10 @@ FAR_SIDE_S = 30
 """A rack omits the hosts beyond a partition this long after it has lost its last server."""
 ESTABLISHED_S = 90
 """The age from which a firewall is not mistaken for a partition."""
+NOTICE_S = 12
+"""The time in which a small side notices its cut: failures.md#the-small-side-of-a-partition"""
+NEIGHBOR_S = 10
+"""From then on, the time in which a change reaches the other agents on that side."""
 
 
 class Expectation(NamedTuple):
@@ -56,8 +60,11 @@ class PartitionSteps(FirewallSteps):
     def cut_uplink(self, *rack):
         """Separate the clients in `rack` from all other hosts."""
         now = self._cluster.now
-        began_at = now if self._is_open_and_healthy() else self._degraded_at
+        is_sudden = self._is_open_and_healthy()
+        began_at = now if is_sudden else self._degraded_at
         self.block("all", *rack)
+        if is_sudden and 4 * len(rack) <= len(self._cluster.agents()):
+            self._state.small_side = dict.fromkeys(rack, True)
         if began_at is None or now - began_at > GRADUAL_S_MAX:
             return
         for agent, host in permutations(self._cluster.agents(), 2):
@@ -65,6 +72,28 @@ class PartitionSteps(FirewallSteps):
             invariant = "near-side-is-returned" if is_near else "far-side-is-excluded"
             expectation = Expectation(invariant, agent, host, is_near, now + FAR_SIDE_S)
             self._until_next_event.append(expectation)
+
+    def change_on_small_side(self, node):
+        """Register an instance and fail its check, and time both on the neighbors of `node`."""
+        state = self._state
+        if not state.small_side.get(node):
+            return
+        self._cluster.advance(max(0, NOTICE_S - state.quiet_s))
+        port = next(self._ports)
+        node.register("neighbor", port)
+        self._expect_on_neighbors(node, [port])
+        node.put("agent/check/fail/service:neighbor")
+        self._expect_on_neighbors(node, [])
+        node.put("agent/service/deregister/neighbor")
+
+    def _expect_on_neighbors(self, node, ports):
+        behind = self._state.synced_peers(node)
+        for _ in self._cluster.during(NEIGHBOR_S, every_s=0.5):
+            behind = [one for one in behind if one.dns("neighbor.service").values != ports]
+            if not behind:
+                return
+        text = f"a change on {node} has not reached {behind} in {NEIGHBOR_S} s"
+        self._state.report("small-side-is-current", text)
 
     def cut_zones(self, *zones):
         """Cut the link between two of the zones 0, 1 and 2. Host N is in zone N modulo 3."""

@@ -80,8 +80,10 @@ class ReturnSteps(SoakSteps):
             state.report("wiped-server-is-not-used", str(violation))
 
     def start_from_elsewhere(self, node):
+        self._state.foreign.add(node)
         super().start_from_elsewhere(node)
         # The agent serves the other cluster's records while it looks for that cluster.
-        self._cluster.advance(SEARCH_S + 1)
+        self._cluster.advance(SEARCH_S + 2)
+        self._state.foreign.remove(node)
         for path in node.data_dir.glob("*.set-aside"):
             path.unlink()

@@ -7,6 +7,7 @@ apply: docs/operate/troubleshooting.md#duplicate-node-names-and-ids
 import copy
 import ipaddress
 import itertools
+from math import inf
 
 from tests.simulation import clients
 from tests.simulation.model import probes, records
@@ -44,7 +45,7 @@ class ReuseSteps(PartitionSteps):
         duplicate.settings["services"] = []
         cluster.set_join_addresses(duplicate)
         self._duplicates[node] = duplicate
-        self._state.duplicated.add(node)
+        self._state.duplicated_until[node] = inf
         duplicate.start()
 
     def end_duplicate(self, node, how):
@@ -54,6 +55,10 @@ class ReuseSteps(PartitionSteps):
             self._check_name_holder(node)
             getattr(duplicate, how)()
             self._check_name_holder(node)
+        if duplicate:
+            # If the duplicate has taken the name, it keeps it until it is declared failed.
+            held_s = probes.DETECTION_S if node in self._state.faulty else 0
+            self._state.duplicated_until[node] = self._cluster.now + held_s
 
     def _check_name_holder(self, node):
         for agent in self._agents_that_must_know(node):
@@ -76,6 +81,7 @@ class ReuseSteps(PartitionSteps):
             cluster.security.enroll(new)
             # Restoring an earlier snapshot would delete the new host's token.
             self._snapshots.clear()
+        self._watch_starts(new)
         new.start()
         self._address_reused_at[new] = cluster.now
         cluster.advance(JOIN_S)

@@ -31,10 +31,18 @@ RACK_EVERY = 6
 UNEVEN_EVERY = 11
 """One in this many seeds has a larger cluster, from which a few clients are cut off."""
 UNEVEN_HOST_COUNT = 16
+SMALL_SIDE_EVERY = 2 * UNEVEN_EVERY
+"""One in this many seeds also changes a service and restarts an agent among those clients."""
+SMALL_SIDE_HOST_COUNT = 28
+"""With fewer hosts, those beyond the cut are declared failed before a change can be late."""
+RESTARTS_EVERY = 12
+"""One in this many seeds has many clients, and begins by restarting several of them together."""
 WAITS_S = (0.01, 0.3, 1, 3, 8, 20, 45)
 ROUNDS = 3
 INIT_SHARE = 0.25
 """The share of random schedules that use the settings of `svcmesh init`."""
+TREE_SHARE = 0.5
+"""The share of the schedules on `RACK_CLUSTERS` that use the broadcast tree."""
 
 
 def matrix_schedule(event, role, *, is_secure):
@@ -65,11 +73,18 @@ def random_schedule(seed):
     """
     rng, numbers = Random(seed), itertools.count(1)
     is_uneven = seed % UNEVEN_EVERY == 0
+    has_small_side = seed % SMALL_SIDE_EVERY == 0
     has_firewalls = seed % FIREWALL_EVERY == 0 and not is_uneven
     has_racks = seed % RACK_EVERY == 1 and not is_uneven
-    clusters = FIREWALL_CLUSTERS if has_firewalls else RACK_CLUSTERS if has_racks else CLUSTERS
-    hosts = random_large_cluster(rng) if is_uneven else rng.choice(clusters).split()
+    has_restarts = seed % RESTARTS_EVERY == 2 and not is_uneven
+    is_large = has_racks or has_restarts
+    clusters = FIREWALL_CLUSTERS if has_firewalls else RACK_CLUSTERS if is_large else CLUSTERS
+    host_count = SMALL_SIDE_HOST_COUNT if has_small_side else UNEVEN_HOST_COUNT
+    hosts = random_large_cluster(rng, host_count) if is_uneven else rng.choice(clusters).split()
     settings = "init" if rng.random() < INIT_SHARE else rng.choice(("stay", ""))
+    has_acls = settings == "init"
+    if has_small_side or (is_large and rng.random() < TREE_SHARE):
+        settings = f"tree {settings}"
     events = rng.sample(list(EVENTS.values()), rng.randint(2, 5))
     kinds = rng.sample(list(KINDS), 4)
 
@@ -98,16 +113,22 @@ def random_schedule(seed):
     # These openings replace rounds, so that all seeds cost about the same.
     rounds = ROUNDS
     if is_uneven:
-        steps += ["wait 12", *random_uneven_partition(rng, hosts)]
+        partition = random_small_side if has_small_side else random_uneven_partition
+        steps += ["wait 12", *partition(rng, hosts)]
         steps += [*(change(rng.choice(hosts)) for _ in range(4)), "check", "ask"]
         rounds = 0
     elif has_racks:
         steps += ["wait 12", *random_partition(rng, hosts)]
         rounds = 1
+    elif has_restarts:
+        steps += [*random_restarts(rng, hosts), "check", "ask"]
+        rounds = 1
     elif has_firewalls and rng.random() < 0.3:
         steps += [random_firewall(rng), *random_server_outage(rng, hosts), "check", "ask"]
         rounds = 1
     for _ in range(rounds):
+        if has_acls:
+            steps += ["issue_token", *rng.choice(([], ["compact s1"]))]
         steps += firewall_steps(0.9)
         endings, favored = [], hosts + [rng.choice(hosts)] * 2
         for event in rng.choices(events, k=rng.choice((1, 1, 2, 3, 5))):
@@ -115,6 +136,7 @@ def random_schedule(seed):
             other = rng.choice([host for host in hosts if host != node])
             steps += [*expand(event.begin, node, other, hosts), wait()]
             steps += [change(rng.choice(favored)) for _ in range(rng.randint(0, 4))]
+            steps += ["revoke_token"] if has_acls else []
             steps += firewall_steps(0.2)
             endings.append(expand(event.end, node, other, hosts))
             if rng.random() < 0.5:
@@ -160,10 +182,10 @@ def random_partition(rng, hosts):
     return [*steps, *_random_death(rng, rack)]
 
 
-def random_large_cluster(rng):
+def random_large_cluster(rng, host_count=UNEVEN_HOST_COUNT):
     """Return enough hosts that three of them cannot detect the loss of the others by probing."""
     servers = rng.choice((["s1"], ["s1", "s2", "s3"]))
-    return servers + [f"c{number + 1}" for number in range(UNEVEN_HOST_COUNT - len(servers))]
+    return servers + [f"c{number + 1}" for number in range(host_count - len(servers))]
 
 
 def random_uneven_partition(rng, hosts):
@@ -172,6 +194,23 @@ def random_uneven_partition(rng, hosts):
     side = " ".join(sorted(rng.sample(clients, rng.randint(1, 3))))
     cut = rng.choice(("cut_uplink", "cut_uplink", "block incoming", "block outgoing"))
     return [f"{cut} {side}", f"wait {rng.choice((8, 15, 30, 30))}"]
+
+
+def random_small_side(rng, hosts):
+    """Return steps that cut off a few clients, change a service there, and restart one of them."""
+    side = rng.sample([host for host in hosts if host[0] == "c"], rng.randint(2, 3))
+    steps = [f"cut_uplink {' '.join(sorted(side))}", f"change_on_small_side {side[0]}"]
+    return [*steps, f"{rng.choice(('stop', 'kill'))} {side[1]}", f"start {side[1]}", "wait 19"]
+
+
+def random_restarts(rng, hosts):
+    """Return steps that restart several clients together, usually while the servers are silent."""
+    clients = rng.sample([host for host in hosts if host[0] == "c"], rng.randint(2, 4))
+    silence = rng.choice(("power_off SERVERS", "power_off SERVERS", "pause SERVERS", ""))
+    steps = expand(silence, *clients[:2], hosts)
+    steps += [f"{rng.choice(('stop', 'kill'))} {client}" for client in clients]
+    steps += [f"{rng.choice(('start', 'start_with_late_join'))} {client}" for client in clients]
+    return [*steps, "wait 19"]
 
 
 def random_server_outage(rng, hosts):

@@ -4,6 +4,7 @@ from collections import defaultdict
 from math import inf
 from typing import NamedTuple
 
+from tests.simulation.kernel.network import network
 from tests.simulation.log import logger
 from tests.simulation.model.records import KINDS, Kind
 
@@ -83,6 +84,8 @@ class State:
         """The lookups that the schedule has withdrawn an instance from since they answered."""
         self.narrow_tokens = {}
         """With ACLs, the secret of the token that `discovery.py` uses in each datacenter."""
+        self.issued_token = self.revoked_token = None
+        """The tokens of `revocation.py`."""
         self.had_wrong_clock = self.had_restore = False
         self.forget_faults()
 
@@ -92,15 +95,67 @@ class State:
         """The hosts that have had a fault in this period."""
         self.cut_off = set()
         """The hosts that could not reach some running agent at some time in this period."""
+        self.reconnected = set()
+        """The hosts that have not been cut off since their agent last started."""
+        self.small_side = {}
+        """The clients that are cut off together, and whether that is each one's only fault."""
+        self.syncing = set()
+        """The hosts whose agent has started, and is not known to have synced."""
+        self.joined_late = set()
+        """The hosts whose gossip connections were lost for a moment after a start."""
+        self.foreign = set()
+        """The hosts that still belong to another cluster, and so have no peers in this one."""
+        self.lagging = set()
+        """The servers that may have heard a leader without being able to catch up."""
         self.wiped = set()
         self.lost_records = set()
         """The hosts whose saved external records were deleted, damaged or reverted."""
         self.lost_tokens = set()
         """The hosts whose disks may have no usable ACL tokens."""
-        self.duplicated = set()
-        """The hosts whose name a second host has used."""
+        self.duplicated_until = {}
+        """Until when a second host may hold each host's name."""
         self.removed = set()
         """The hosts that have left, or that an operator has removed."""
+
+    def note_fault(self, node):
+        self.faulty.add(node)
+        if node in self.small_side:
+            self.small_side[node] = False
+
+    def note_cut(self, *nodes):
+        self.cut_off.update(nodes)
+        self.reconnected.difference_update(nodes)
+        self.small_side = {}
+
+    def note_start(self, node):
+        self.syncing.add(node)
+        if all(network.is_open(node, peer) for peer in self.intact_agents(node.datacenter)):
+            self.reconnected.add(node)
+
+    def intact_agents(self, datacenter):
+        return set(self.cluster.agents(datacenter)) - self.faulty - self.cut_off
+
+    def synced_peers(self, node):
+        """Return the synced agents that have been in reach of `node` ever since it started.
+
+        Packet loss and blocked ports count as a cut: catalog-guarantees.md#limits-of-the-first-sync
+        """
+        if node in self.small_side:
+            peers = {peer for peer, is_intact in self.small_side.items() if is_intact}
+        elif node in self.foreign or node in self.cut_off - self.reconnected:
+            return set()
+        else:
+            peers = self.intact_agents(node.datacenter)
+        peers = {peer for peer in peers - self.syncing - {node} if peer.is_running}
+        # Without former peers, it can only use its join addresses: membership.md#join-a-cluster
+        if node in self.lost_records or node in self.removed:
+            can_join = node.settings["retry_join"] and any(peer.is_server for peer in peers)
+            return peers if can_join else set()
+        return peers
+
+    def may_lack_name(self, node):
+        # A duplicate gets a failed host's name: troubleshooting.md#duplicate-node-names-and-ids
+        return node in self.faulty and self.cluster.now < self.duplicated_until.get(node, -inf)
 
     def report(self, invariant, text):
         if invariant not in self.violations:

@@ -1,0 +1,82 @@
+"""The invariant that a starting agent gives the whole answer or an error.
+
+docs/reference/catalog-guarantees.md#while-an-agent-starts
+
+A wrong answer can last only a tenth of a second, and a probe that waits for its response would miss
+it. These requests therefore overlap, and continue in the background during the next steps.
+"""
+
+from functools import partial
+
+from tests.simulation.clients import Query
+from tests.simulation.kernel.scheduler import scheduler
+from tests.simulation.model import discovery, revocation
+from tests.simulation.model.records import port_of
+
+POLL_S = 0.05
+PAUSE_S_MAX = 1.0
+"""Below the two seconds for which DNS waits, so that a query is waiting when the sync ends."""
+WATCH_S = 25
+"""How long an agent is asked if it does not sync."""
+
+
+class StartWatch:
+    """Sends requests to one agent process, from its first moment until just after its sync."""
+
+    def __init__(self, state, node):
+        self._state, self._node, self._process = state, node, node.process
+        self._ends_at = scheduler.now + WATCH_S
+        self._asks_at, self._pause_s = scheduler.now, POLL_S
+        self._pending = {}
+        """For each request in progress, the function that checks its response."""
+        state.note_start(node)
+        scheduler.after(0, self._poll)
+
+    def _poll(self):
+        node, now = self._node, scheduler.now
+        if node.process is not self._process or not node.is_running or now > self._ends_at:
+            for request in self._pending:
+                request.cancel()
+            return
+        for request in [one for one in self._pending if one.is_done()]:
+            self._pending.pop(request)(request.wait())
+        if node.is_listening() and now >= self._asks_at:
+            self._ask()
+            self._asks_at = now + self._pause_s
+            self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+        scheduler.after(POLL_S if node.is_listening() else 0.002, self._poll)
+
+    def _ask(self):
+        state, node = self._state, self._node
+        peers = state.synced_peers(node)
+        must_read = discovery.must_read(state, node)
+        self._pending[node.begin("GET", "status/ready")] = self._note_readiness
+        if peers:
+            query = Query(node, "web.service.consul", "SRV")
+            self._pending[query] = partial(self._check_dns, peers, must_read)
+            request = node.begin("GET", "health/service/web?passing")
+            self._pending[request] = partial(self._check_http, peers)
+        for request in revocation.begin_reads(state, node):
+            self._pending[request] = partial(revocation.check_read, state, node)
+
+    def _note_readiness(self, response):
+        if response.status == 200 and self._node in self._state.syncing:
+            self._state.syncing.remove(self._node)
+            self._ends_at = scheduler.now + discovery.SHORT_WAIT_S + PAUSE_S_MAX
+
+    def _check_dns(self, peers, must_read, answer):
+        state, node = self._state, self._node
+        if answer.code in ("NOERROR", "NXDOMAIN"):
+            self._check_ports("DNS", peers, answer.values)
+        elif must_read and discovery.must_read(state, node):
+            state.report("start-ends", f"{node} still answers with {answer.code}")
+
+    def _check_http(self, peers, response):
+        if response.status == 200:
+            self._check_ports("HTTP", peers, [one["Service"]["Port"] for one in response.json])
+
+    def _check_ports(self, protocol, peers, ports):
+        peers = peers & self._state.synced_peers(self._node)
+        if omitted := sorted(peer.name for peer in peers if port_of(peer) not in ports):
+            text = f"{self._node} has just started, and omits {omitted} over {protocol}"
+            self._state.report("whole-answer", text)
