@@ -157,7 +157,8 @@ def test_promise_holds_while_a_server_fails_and_the_firewall_goes(cluster, firew
 @pytest.mark.slow
 def test_servers_that_do_not_relay_violate_the_promise(cluster, monkeypatch):
     monkeypatch.setattr("svcmesh.cluster.lan.lan.is_hub", lambda _tags: False)
-    schedule = "cluster s1 c1 c2 c3 c4; firewall hub; wait 6; promise c1"
+    # Anti-entropy alone can be fast enough once.
+    schedule = "cluster s1 c1 c2 c3 c4; firewall hub" + "; wait 6; promise c1" * 5
     assert "firewall-promise" in run_schedule(cluster, schedule)
 
 
