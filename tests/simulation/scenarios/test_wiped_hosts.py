@@ -334,6 +334,19 @@ def test_running_client_follows_its_only_server_into_a_new_cluster(cluster, keep
     assert c1.put("kv/color", 1)
 
 
+def test_client_follows_its_only_server_at_the_next_join_after_a_refused_reconnect(cluster):
+    s1, c1 = cluster.start("s1 c1", retry_interval="10s")
+    s1.settings["node_id"] = s1.get("agent/self")["Config"]["NodeID"]
+    wipe(cluster, s1, down_s=22)
+    c1.pause()
+    s1.start()
+    cluster.advance(1)
+    c1.resume()
+
+    cluster.wait_until(lambda: "s1" in c1.members(), within_s=12)
+    assert any("refused to merge" in line for line in cluster.log.lines)
+
+
 def test_client_whose_only_join_address_was_wiped_waits_for_the_servers_that_it_remembers(cluster):
     s1, s2, s3, c1 = grown_cluster(cluster)
     for host in s2, s3, c1:
