@@ -11,7 +11,7 @@ SHORT_WAIT_S = 3
 SEARCH_S = 15
 """If servers are silent, an agent may need this long to find a peer that is in reach."""
 ALONE_S = 22
-"""By this time, it has tried its former peers: catalog-guarantees.md#restart-without-peers"""
+"""By this time, it has tried its former peers: catalog-guarantees.md#while-an-agent-starts"""
 TOKEN_SPREAD_S = 3
 """The time in which a new token reaches the disks of all agents."""
 QUERY = "with-token"
