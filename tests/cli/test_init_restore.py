@@ -73,12 +73,14 @@ def test_leftovers_are_ignored_and_other_files_are_named():
         "._svcmesh.hcl": b"\0\5",
         "examples/server.hcl": b"?",
         "old/svcmesh.hcl": b"?",
-        "linked.hcl": (tarfile.SYMTYPE, "../web/web.hcl"),
+        "linked.hcl": (tarfile.SYMTYPE, "etc/svcmesh.d/svcmesh.hcl"),
+        "notes": b"?",
         "db.json": b'{"service": {"name": "db"}}',
     }
     lost = read(archive({"svcmesh.hcl.bak": FILES["svcmesh.hcl"]} | FILES | extras))
     assert lost.grant == GRANT
-    assert lost.omitted_files() == ["the definitions in db.json", "linked.hcl", "old/svcmesh.hcl"]
+    others = ["linked.hcl", "notes", "old/svcmesh.hcl"]
+    assert lost.omitted_files() == ["the definitions in db.json", *others]
 
 
 def test_settings_of_the_cluster_are_kept_and_the_others_are_named():
@@ -92,6 +94,12 @@ def test_settings_of_the_cluster_are_kept_and_the_others_are_named():
     expected, written = read_fragments({"hcl": [kept, settings(lost.given_settings(KEPT))]})
     assert {name: written.values[name] for name in expected.values} == expected.values
     assert lost.omitted_settings(written.values) == ["log_json", "retry_join", "retry_join_wan"]
+
+
+def test_global_token_does_not_show_which_datacenter_a_snapshot_is_from():
+    local = Token("a", nodes=(NodeIdentity("t1", "dc2"),), is_local=True)
+    replicated = Token("b", nodes=(NodeIdentity("s1", "dc1"),))
+    assert SavedTokens([local, replicated], []).datacenters == {"dc2"}
 
 
 def test_every_kept_prefix_matches_a_setting():
@@ -156,7 +164,7 @@ def refusal(run, tmp_path, monkeypatch):
         (archive(FILES | {"tls/ca-key.pem": create_cluster_ca().key}), "does not belong"),
         (with_settings("server = false"), "from a client"),
         (with_settings('primary_datacenter = "dc0"'), "Rebuild a secondary"),
-        (with_settings('datacenter = "a" primary_datacenter = "a"'), "-datacenter is dc1"),
+        (with_settings('datacenter = "A" primary_datacenter = "a"'), "-datacenter is dc1"),
         (with_settings("acl { enabled = false }"), "lacks acl.enabled"),
         (with_settings('ca_file = "/opt/ca.pem"'), "lacks the ca_file /opt/ca.pem"),
         (with_settings('ca_path = "/opt"'), "Restore a server manually"),
