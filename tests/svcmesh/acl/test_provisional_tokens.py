@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 
@@ -101,6 +102,20 @@ async def test_read_that_ends_before_the_server_has_caught_up_is_checked_against
 
     async with restarted_agent() as (server, agent):
         assert await status_of(agent, hear_leader) == (200 if change is UNRELATED else 500)
+
+
+@in_virtual_time
+async def test_blocking_query_that_is_authorized_again_does_not_wait_twice():
+    async with restarted_agent() as (server, agent):
+        get = partial(DirectApi(agent).call, "GET", token=SECRET)
+        index = (await get("/v1/catalog/services")).headers["X-Consul-Index"]
+        watch = get(f"/v1/catalog/services?index={index}&wait=60s")
+        await asyncio.sleep(50)
+        assert not watch.done()
+
+        await server.catch_up(narrow(SECRET, 1))
+
+        assert (await asyncio.wait_for(watch, 15)).status == 200
 
 
 @in_virtual_time
