@@ -6,7 +6,7 @@ sends many, and tells gossip which peer to dial next. `former_peers.py` decides 
 """
 
 import asyncio
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Sequence
 from math import inf
 from random import Random
 from typing import Final
@@ -14,7 +14,7 @@ from typing import Final
 from gossip import Gossip
 from gossip.serf.events import MemberStatus
 from gossip.serf.failed_peers import DIAL_PAUSE_S_MIN
-from gossip.types import Address, Peer
+from gossip.types import Address, MemberName, Peer
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.lib.loop.tasks import BackgroundTasks
 
@@ -23,6 +23,8 @@ PINGS_MAX: Final = 200
 """Without a limit, every client behind a firewall would ping every other."""
 DIAL_PAUSE_S: Final = 0.9 * DIAL_PAUSE_S_MIN
 """The pause after a dial. It ends just before gossip's next dial, so as to replace that one."""
+SERVER_PINGS_S: Final = 0.2
+"""The time allowed for the servers' pings, so that a server that responds is dialed first."""
 RESPONSE_S: Final = 2.0
 """The time allowed for the last ping and its dial."""
 HOST_BITS: Final = 8
@@ -78,6 +80,8 @@ class PeerSearch:
         duration_s = after_s + len(peers) * PING_PAUSE_S + RESPONSE_S
         self.result_due_at = asyncio.get_running_loop().time() + duration_s
         self._tasks.spawn(self._ping_all(peers, after_s))
+        if names := [peer.name for peer in peers if peer.name in servers]:
+            self._tasks.spawn(self._dial_servers_if_alone(names, after_s + SERVER_PINGS_S))
 
     async def close(self) -> None:
         await self._tasks.cancel_all()
@@ -98,6 +102,16 @@ class PeerSearch:
             if self._is_wanted(peer):
                 self._pool.gossip.reconnect([peer.name])
                 await asyncio.sleep(DIAL_PAUSE_S)
+
+    async def _dial_servers_if_alone(self, names: Sequence[MemberName], after_s: float) -> None:
+        """Dial even silent servers, because a firewall may block all other peers.
+
+        A dial waits longer than a ping, so it also reaches a server whose host is still booting.
+        """
+        await asyncio.sleep(after_s)
+        async with self._dialing:
+            if self._pool.is_started and self._pool.present_count() == 1:
+                self._pool.gossip.reconnect(names)
 
     def _is_wanted(self, peer: Peer) -> bool:
         if not self._pool.is_started or self._has_synced():

@@ -60,14 +60,22 @@ async def test_search_pings_forty_peers_a_second_and_two_hundred_in_all():
     assert len(agent.gossip.pinged) == 40
     await asyncio.sleep(60)
     assert len(agent.gossip.pinged) == len(set(agent.gossip.pinged)) == 200
-    assert dialed(agent) == []
+
+
+@virtual_time
+@pytest.mark.parametrize(("reached", "expected"), [("", "s"), ("c", "")])
+async def test_only_servers_are_dialed_without_a_response_and_only_while_alone(reached, expected):
+    agent = await searching("sc")
+    agent.gossip.see(*map(client, reached))
+    await asyncio.sleep(60)
+    assert dialed(agent) == list(expected)
 
 
 @virtual_time
 async def test_responding_peers_are_pinged_and_dialed_at_about_one_per_second():
     agent = await searching(MANY, responding=MANY)
     await asyncio.sleep(5)
-    assert len(dialed(agent)) == len(agent.gossip.pinged) == 6
+    assert len(set(dialed(agent))) == len(agent.gossip.pinged) == 6
 
 
 @virtual_time
