@@ -68,6 +68,14 @@ def test_client_restarted_by_a_signal_returns_only_its_own_instance_only_if_it_i
     assert first_answers(cluster, [c1], within_s=14) == [count]
 
 
+def test_client_that_joins_only_itself_does_not_wait_for_that_join_to_fail(cluster):
+    c1, c2 = cluster.start("c1 c2", retry_join=["c1.test"], **WEB)
+    cluster.advance(3)
+    c2.power_off()
+    c1.restart()
+    assert first_answers(cluster, [c1], within_s=14) == [1]
+
+
 @slow
 @pytest.mark.parametrize("name", ["s1", "c1"])
 def test_restarted_agent_does_not_take_a_rumor_for_the_whole_cluster(cluster, name):
