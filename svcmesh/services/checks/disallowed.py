@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.services.checks.table import CheckTable
-from svcmesh.services.definitions.checks import CheckDefinition
+from svcmesh.services.definitions.checks import Alias, CheckDefinition
 from svcmesh.services.probes.kind import ProbeContext, ProbeResult
 
 REASON: Final = (
@@ -46,6 +46,14 @@ def replacement_for(check: CheckDefinition) -> CheckDefinition:
     """Return a copy of `check` that always fails, but never deregisters its service."""
     probe = _DisallowedDockerScript() if check.type == "docker" else _DisallowedScript()
     return replace(check, source=probe, deregister_after_s=0.0)
+
+
+def is_mirrored_by(check: CheckDefinition, output: str) -> bool:
+    """Return whether `check` is an alias whose `output` reports a check that may not run.
+
+    The alias may follow another node, whose records show this only in their output.
+    """
+    return isinstance(check.source, Alias) and output.endswith(REASON)
 
 
 def disallowed_failures(table: CheckTable) -> dict[str, str]:

@@ -87,6 +87,21 @@ def test_check_that_moves_into_a_file_during_the_restart_keeps_its_status(cluste
     assert not any("not run" in line for line in cluster.log.lines)
 
 
+def test_alias_deregisters_its_service_only_for_a_real_failure(cluster):
+    s1 = stop_and_disallow(cluster)
+    s1.start()
+    for target in "db", "web":
+        alias = {"AliasService": target, "DeregisterCriticalServiceAfter": "1m"}
+        s1.register(f"{target}-proxy", 8080, Check=alias)
+    s1.put("agent/check/fail/service:web")
+    cluster.advance(70)
+    assert sorted(s1.get("agent/services")) == ["db", "db-proxy", "web"]
+
+    s1.put("agent/service/deregister/db")
+    cluster.advance(70)
+    assert sorted(s1.get("agent/services")) == ["web"]
+
+
 def test_tag_check_turns_off_only_its_tag(cluster):
     s1 = stop_and_disallow(cluster, Tag="primary")
     s1.start()
