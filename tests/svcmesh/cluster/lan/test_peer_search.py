@@ -116,3 +116,13 @@ async def test_response_that_arrives_after_a_leave_is_ignored(caplog):
     await asyncio.sleep(10)
     assert dialed(agent) == []
     assert "ERROR" not in caplog.text
+
+
+@virtual_time
+async def test_closing_the_pool_cancels_the_pings_in_flight():
+    agent = await searching("s")
+    response = asyncio.get_running_loop().create_future()
+    agent.gossip.ping = lambda *_: response
+    await asyncio.sleep(0.1)
+    await agent.lan.close()
+    assert response.cancelled()
