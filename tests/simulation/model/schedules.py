@@ -198,19 +198,22 @@ def random_uneven_partition(rng, hosts):
 
 def random_small_side(rng, hosts):
     """Return steps that cut off a few clients, change a service there, and restart one of them."""
-    side = rng.sample([host for host in hosts if host[0] == "c"], rng.randint(2, 3))
-    steps = [f"cut_uplink {' '.join(sorted(side))}", f"change_on_small_side {side[0]}"]
+    side = rng.sample([host for host in hosts if host[0] == "c"], rng.choice((2, 2, 3)))
+    steps = [f"cut_uplink {' '.join(sorted(side))}"]
+    steps += [f"change_on_small_side {client}" for client in side]
     return [*steps, f"{rng.choice(('stop', 'kill'))} {side[1]}", f"start {side[1]}", "wait 19"]
 
 
 def random_restarts(rng, hosts):
     """Return steps that restart several clients together, usually while the servers are silent."""
-    clients = rng.sample([host for host in hosts if host[0] == "c"], rng.randint(2, 4))
+    other, *clients = rng.sample([host for host in hosts if host[0] == "c"], rng.randint(3, 5))
     silence = rng.choice(("power_off SERVERS", "power_off SERVERS", "pause SERVERS", ""))
-    steps = expand(silence, *clients[:2], hosts)
+    steps = expand(silence, clients[0], other, hosts)
+    # A client that resumes refutes a suspicion, which gives the starting agents a rumor.
+    steps += [f"pause {other}", "wait 3"] if rng.random() < 0.7 else []
     steps += [f"{rng.choice(('stop', 'kill'))} {client}" for client in clients]
     steps += [f"{rng.choice(('start', 'start_with_late_join'))} {client}" for client in clients]
-    return [*steps, "wait 19"]
+    return [*steps, f"resume {other}", "wait 19"]
 
 
 def random_server_outage(rng, hosts):
