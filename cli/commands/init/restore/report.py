@@ -82,7 +82,7 @@ def _steps(backup: Backup, config: AgentConfig) -> Iterator[tuple[str, ...]]:
     address, ports = config.advertise_addr, config.ports
     yield (
         "On one client, join this server. That is refused until the lost servers are listed as "
-        "failed, so repeat it. Never make the client leave, or delete its keyring.",
+        "failed, so repeat it. Do not make the client leave, and do not delete its keyring.",
         f"svcmesh join {_with_port(address, ports.serf_lan, default=LAN_PORT)}",
     )
     yield (
@@ -93,7 +93,7 @@ def _steps(backup: Backup, config: AgentConfig) -> Iterator[tuple[str, ...]]:
     )
     yield (
         "On that client, remove each server that `svcmesh members` lists as failed. The backup "
-        "suggests these:",
+        "suggests these names. Skip any that are not listed as failed:",
         *(shlex.join(["svcmesh", "force-leave", name]) for name in servers),
     )
     yield (
@@ -113,7 +113,8 @@ def _steps(backup: Backup, config: AgentConfig) -> Iterator[tuple[str, ...]]:
     )
     yield (
         "No server saves backups yet (docs/operate/backup-recovery.md). On each, write "
-        f"{MANAGEMENT_VARIABLE}=SECRET to /etc/default/svcmesh-snapshot (mode 600), and run:",
+        f"a management token as {MANAGEMENT_VARIABLE}=SECRET to /etc/default/svcmesh-snapshot "
+        "(mode 600). With the single file, also install the unit. Then run:",
         "systemctl enable --now svcmesh-snapshot",
     )
     yield (
