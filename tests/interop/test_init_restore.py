@@ -11,7 +11,7 @@ import pytest
 from cli.main import main
 from tests.interop.processes import wait_until
 from tests.interop.releases import PREVIOUS_RELEASE, earlier_release
-from tests.interop.test_init import Host, cluster  # noqa: F401 -- a fixture
+from tests.interop.test_init import Cluster, Host, cluster  # noqa: F401 -- a fixture
 from tests.interop.test_rebuild_secondary import edit_settings, stop
 
 pytestmark = pytest.mark.interop
@@ -65,6 +65,9 @@ def test_wrong_files_and_used_hosts_are_refused_without_changes(s1, r1, capfd):
     edit_settings(s1, agent="another")
     (s1.etc / "private/management.token").unlink()
     shutil.make_archive("other", "tar", s1.etc)
+    unrelated = Cluster(s1.cluster.folder / "other", s1.cluster.cleanup).first_server("127.0.0.3")
+    unrelated.cli("routing", "set", "-target=staging", "data")
+    stop(unrelated.agent)
 
     for flags, error in {
         "-restore=missing": "-restore=missing: no such file",
@@ -75,6 +78,7 @@ def test_wrong_files_and_used_hosts_are_refused_without_changes(s1, r1, capfd):
         "-keys=other.tar": "different clusters",
         "-records=backup.snap": "-records=backup.snap: invalid journal",
         "-records=short.journal": "Cannot use -records=short.journal",
+        f"-records={unrelated.data}/external.journal": "from another cluster than the snapshot",
         "-node=s1": "already has a node named s1",
         "-node=c1": "already has a node named c1",
         f"-config-dir={t1.etc}": "already configures this host",

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.acl.records import Token
-from svcmesh.catalog.external.set_aside import read_journal_untrusted
+from svcmesh.catalog.external.set_aside import replay_copy_untrusted
 from svcmesh.config import load_config
 from svcmesh.lib.files import KEY_ARCHIVE, STATE_FILE, read_limited
 
@@ -74,8 +74,10 @@ def read_backup(host: Host, options: Options) -> Backup:
         given_secret = os.environ.get(MANAGEMENT_VARIABLE, "").strip()
         _check_same_datacenter(saved, lost, given_secret, archive_name=options.keys)
         management = saved.management_token([lost.management_secret, given_secret])
-    with checking("-records", options.records):
-        journal = _read_journal(options.records, lost.datacenter) if options.records else b""
+    journal = b""
+    if options.records:
+        with checking("-records", options.records):
+            journal = _read_journal(options.records, lost.datacenter, saved.cluster_id)
 
     node = options.node_name
     if node in {lost.settings.text("node_name").lower(), *saved.nodes(lost.datacenter)}:
@@ -128,14 +130,20 @@ def _check_same_datacenter(
         )
 
 
-def _read_journal(path: str, datacenter: str) -> bytes:
+def _read_journal(path: str, datacenter: str, cluster_id: str) -> bytes:
     journal = read_limited(path, STATE_FILE)
     # Reading a damaged journal creates a file beside it.
     with TemporaryDirectory() as directory:
         copy = Path(directory, "journal")
         copy.write_bytes(journal)
-        read_journal_untrusted(copy, datacenter=datacenter)
+        saved_in = replay_copy_untrusted(copy, datacenter=datacenter).cluster_ids
     # An agent would silently discard an incomplete last line, as after a crash.
     if not journal.endswith(b"\n"):
         raise UnusableFileError("it is truncated. Copy it again, or from another client")
+    if cluster_id and saved_in and cluster_id not in saved_in:
+        raise UnusableFileError(
+            "it is from another cluster than the snapshot. If an earlier recovery replaced one "
+            "with the other, omit -records, and run svcmesh catalog import with this file before "
+            "you connect the clients"
+        )
     return journal

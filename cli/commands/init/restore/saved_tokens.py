@@ -24,6 +24,8 @@ class SavedTokens(Struct, frozen=True):
     tokens: Sequence[Token]
     """The ACL tokens that have not expired."""
     join_tokens: Sequence[JoinTokenRecord]
+    cluster_id: str = ""
+    """The cluster that saved them. Empty if the snapshot does not record it."""
 
     def has_secret(self, secret: str) -> bool:
         return any(token.secret == secret for token in self.tokens)
@@ -89,4 +91,5 @@ def read_tokens_untrusted(snapshot: IO[bytes]) -> SavedTokens:
         raise UnusableFileError("its join tokens are malformed") from None
     acls, wall_ms = head.get(ACCESS_KEY), int(time.time() * 1000)
     tokens = acls.records.tables[Token].values() if acls else ()
-    return SavedTokens([one for one in tokens if not one.is_expired(wall_ms=wall_ms)], join_tokens)
+    unexpired = [one for one in tokens if not one.is_expired(wall_ms=wall_ms)]
+    return SavedTokens(unexpired, join_tokens, archive.meta.cluster_id)
