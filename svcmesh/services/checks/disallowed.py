@@ -4,14 +4,14 @@ Omitting the check would make a failing instance appear healthy. The replacement
 memory, so the saved command runs again after a restart that allows it.
 """
 
+from collections.abc import Iterable
 from typing import ClassVar, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.services.checks.table import CheckTable
-from svcmesh.services.definitions.checks import Alias, CheckDefinition
+from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.probes.kind import ProbeContext, ProbeResult
 
 REASON: Final = (
@@ -48,18 +48,18 @@ def replacement_for(check: CheckDefinition) -> CheckDefinition:
     return replace(check, source=probe, deregister_after_s=0.0)
 
 
-def is_mirrored_by(check: CheckDefinition, output: str) -> bool:
-    """Return whether `check` is an alias whose `output` reports a check that may not run.
+def is_reported_in(output: str) -> bool:
+    """Return whether `output` is that of a check that may not run, or of an alias of one.
 
-    The alias may follow another node, whose records show this only in their output.
+    An alias may follow another node, whose records show this only in their output.
     """
-    return isinstance(check.source, Alias) and output.endswith(REASON)
+    return output.endswith(REASON)
 
 
-def disallowed_failures(table: CheckTable) -> dict[str, str]:
+def disallowed_failures(checks: Iterable[CheckDefinition]) -> dict[str, str]:
     """Describe the checks that may not run, for `svcmesh doctor`."""
     return {
-        f"check {check_id}": f"is {REASON}"
-        for check_id in table
-        if isinstance(table[check_id].definition.source, _DisallowedScript)
+        f"check {check.id}": f"is {REASON}"
+        for check in checks
+        if isinstance(check.source, _DisallowedScript)
     }

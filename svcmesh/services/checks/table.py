@@ -30,8 +30,15 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.golang.strings import valid_utf8
+from svcmesh.services.checks import disallowed
 from svcmesh.services.checks.output_summary import normalize_cause, summarize_output
-from svcmesh.services.definitions.checks import OUTPUT_BYTES_MAX, CheckDefinition, CheckSource, Ttl
+from svcmesh.services.definitions.checks import (
+    OUTPUT_BYTES_MAX,
+    Alias,
+    CheckDefinition,
+    CheckSource,
+    Ttl,
+)
 from svcmesh.services.probes.kind import ProbeResult
 
 FIRST_RUN_SLOTS: Final = 4
@@ -474,6 +481,8 @@ class CheckTable:
         check = self._checks[check_id]
         check.checked_at = now
         self._set(check, status, output, now)
+        if disallowed.is_reported_in(output) or check.deregister_at == inf:
+            self._schedule_deregistration(check, now)
         self._arm(check)
         return self._drain_effects()
 
@@ -557,7 +566,8 @@ class CheckTable:
         self._set(check, status, result.output, now)
 
     def _set(self, check: _Check, status: HealthStatus, output: str, now: float) -> None:
-        output = "" if self.discards_output else output
+        if self.discards_output and not disallowed.is_reported_in(output):
+            output = ""
         is_new_source = check.former_source is not None
         check.was_extended, check.former_source = False, None
         if status is not check.status:
@@ -621,7 +631,9 @@ class CheckTable:
     def _schedule_deregistration(self, check: _Check, now: float) -> None:
         definition = check.definition
         is_watched = definition.deregister_after_s > 0 and definition.service_id
-        if is_watched and check.status is HealthStatus.CRITICAL:
+        is_alias = isinstance(definition.source, Alias)
+        may_be_healthy = is_alias and disallowed.is_reported_in(check.output)
+        if is_watched and check.status is HealthStatus.CRITICAL and not may_be_healthy:
             check.deregister_at = now + definition.deregister_after_s
         else:
             check.deregister_at = inf

@@ -87,8 +87,10 @@ def test_check_that_moves_into_a_file_during_the_restart_keeps_its_status(cluste
     assert not any("not run" in line for line in cluster.log.lines)
 
 
-def test_alias_deregisters_its_service_only_for_a_real_failure(cluster):
+@pytest.mark.parametrize("discards_output", [False, True])
+def test_alias_deregisters_its_service_only_for_a_real_failure(cluster, discards_output):
     s1 = stop_and_disallow(cluster)
+    s1.settings["discard_check_output"] = discards_output
     s1.start()
     for target in "db", "web":
         alias = {"AliasService": target, "DeregisterCriticalServiceAfter": "1m"}
@@ -100,6 +102,20 @@ def test_alias_deregisters_its_service_only_for_a_real_failure(cluster):
     s1.put("agent/service/deregister/db")
     cluster.advance(70)
     assert sorted(s1.get("agent/services")) == ["web"]
+
+
+def test_alias_on_another_node_gets_its_full_timeout_once_the_script_is_gone(cluster):
+    s1 = stop_and_disallow(cluster)
+    s1.start()
+    [c1] = cluster.start("c1")
+    alias = {"AliasNode": "s1", "AliasService": "db", "DeregisterCriticalServiceAfter": "1m"}
+    c1.register("db-proxy", 8080, Check=alias)
+    cluster.advance(45)
+
+    s1.put("agent/service/deregister/db")
+    cluster.advance(50)
+    assert "db-proxy" in c1.get("agent/services")
+    cluster.wait_until(lambda: not c1.get("agent/services"), within_s=15)
 
 
 def test_tag_check_turns_off_only_its_tag(cluster):
