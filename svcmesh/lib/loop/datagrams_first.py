@@ -30,9 +30,6 @@ STRIDE: Final = 4
 with up to 3 ms. A checkpoint with nothing to do takes about a microsecond.
 """
 
-_CHECKPOINTS: Final = Context()
-"""A context shared by all checkpoints, so that asyncio does not copy one for each."""
-
 
 class _CheckpointSelector(WatchedSelector):
     """Reports an extra I/O event, `checkpoint`, after every `STRIDE` real ones."""
@@ -57,6 +54,8 @@ class DatagramsFirstLoop(WatchedEventLoop):
 
     def __init__(self) -> None:
         self._checkpoints = _CheckpointSelector()
+        self._checkpoint_context = Context()
+        """Shared by this loop's checkpoints, so that asyncio does not copy a context for each."""
         self._datagrams = DefaultSelector()
         """The datagram sockets, each with its callback as the key's data."""
         super().__init__(self._checkpoints)
@@ -84,7 +83,7 @@ class DatagramsFirstLoop(WatchedEventLoop):
         checkpoints = self._checkpoints
         checkpoints.scheduled_count += 1
         if not checkpoints.scheduled_count % STRIDE:
-            super().call_soon(self._checkpoint, context=_CHECKPOINTS)
+            super().call_soon(self._checkpoint, context=self._checkpoint_context)
         return super().call_soon(callback, *args, context=context)
 
     def close(self) -> None:
