@@ -122,6 +122,8 @@ def test_only_server_that_lost_its_disk_gets_the_name_again(cluster):
 
 def test_new_site_does_not_replace_the_global_service_list_before_its_first_election(cluster):
     s1, t1 = federation(cluster)
+    # Until gossip has spread the first cluster's ID, the two sites look equally new.
+    cluster.advance(3)
     settings = {"retry_join": [], "retry_join_wan": [t1.ip], "bootstrap_expect": 3}
     # The server with the lowest node ID publishes its datacenter's services.
     settings["node_id"] = "00000000-0000-0000-0000-000000000001"
