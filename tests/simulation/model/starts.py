@@ -11,7 +11,7 @@ from functools import partial
 from tests.simulation.clients import Query
 from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.model import discovery, revocation
-from tests.simulation.model.records import port_of
+from tests.simulation.model.witnesses import Witnesses
 
 POLL_S = 0.05
 PAUSE_S_MAX = 1.0
@@ -29,6 +29,7 @@ class StartWatch:
         self._asks_at, self._pause_s = scheduler.now, POLL_S
         self._pending = {}
         """For each request in progress, the function that checks its response."""
+        self._witnesses = Witnesses(state, node)
         state.note_start(node)
         scheduler.after(0, self._poll)
 
@@ -37,7 +38,9 @@ class StartWatch:
         if node.process is not self._process or not node.is_running or now > self._ends_at:
             for request in self._pending:
                 request.cancel()
+            self._witnesses.close()
             return
+        self._witnesses.poll()
         for request in [one for one in self._pending if one.is_done()]:
             self._pending.pop(request)(request.wait())
         if node.is_listening() and now >= self._asks_at:
@@ -48,14 +51,12 @@ class StartWatch:
 
     def _ask(self):
         state, node = self._state, self._node
-        peers = state.synced_peers(node)
-        must_read = discovery.must_read(state, node)
+        must_read = bool(state.synced_peers(node)) and discovery.must_read(state, node)
         self._pending[node.begin("GET", "status/ready")] = self._note_readiness
-        if peers:
-            query = Query(node, "web.service.consul", "SRV")
-            self._pending[query] = partial(self._check_dns, peers, must_read)
-            request = node.begin("GET", "health/service/web?passing")
-            self._pending[request] = partial(self._check_http, peers)
+        query = Query(node, "web.service.consul", "SRV")
+        self._pending[query] = partial(self._check_dns, scheduler.now, must_read)
+        request = node.begin("GET", "health/service/web?passing")
+        self._pending[request] = partial(self._check_http, scheduler.now)
         for request in revocation.begin_reads(state, node):
             self._pending[request] = partial(revocation.check_read, state, node)
 
@@ -64,19 +65,14 @@ class StartWatch:
             self._state.syncing.remove(self._node)
             self._ends_at = scheduler.now + discovery.SHORT_WAIT_S + PAUSE_S_MAX
 
-    def _check_dns(self, peers, must_read, answer):
+    def _check_dns(self, asked_at, must_read, answer):
         state, node = self._state, self._node
         if answer.code in ("NOERROR", "NXDOMAIN"):
-            self._check_ports("DNS", peers, answer.values)
+            self._witnesses.note_answer("DNS", answer.values, asked_at)
         elif must_read and discovery.must_read(state, node):
             state.report("start-ends", f"{node} still answers with {answer.code}")
 
-    def _check_http(self, peers, response):
+    def _check_http(self, asked_at, response):
         if response.status == 200:
-            self._check_ports("HTTP", peers, [one["Service"]["Port"] for one in response.json])
-
-    def _check_ports(self, protocol, peers, ports):
-        peers = peers & self._state.synced_peers(self._node)
-        if omitted := sorted(peer.name for peer in peers if port_of(peer) not in ports):
-            text = f"{self._node} has just started, and omits {omitted} over {protocol}"
-            self._state.report("whole-answer", text)
+            ports = [one["Service"]["Port"] for one in response.json]
+            self._witnesses.note_answer("HTTP", ports, asked_at)
