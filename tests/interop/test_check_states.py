@@ -14,7 +14,14 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.interop.processes import PATIENCE_S, Child, Svcmesh, killed_on_exit, wait_until
+from tests.interop.processes import (
+    LONG_TIMEOUTS,
+    PATIENCE_S,
+    Child,
+    Svcmesh,
+    killed_on_exit,
+    wait_until,
+)
 from tests.interop.test_consul_pool import CONSUL
 
 pytestmark = [
@@ -81,10 +88,11 @@ class ConsulAgent(Svcmesh):
 
 @contextmanager
 def started(program: str, folder) -> Iterator[Svcmesh]:
-    kind, address = (
-        (ConsulAgent, "127.0.184.1") if program == "consul" else (Svcmesh, "127.0.184.2")
-    )
-    agent = kind(program, address, folder, "-server", "-bootstrap", "-enable-script-checks")
+    flags = "-server", "-bootstrap", "-enable-script-checks"
+    if program == "consul":
+        agent = ConsulAgent(program, "127.0.184.1", folder, *flags)
+    else:
+        agent = Svcmesh(program, "127.0.184.2", folder, *flags, program=LONG_TIMEOUTS)
     with killed_on_exit(agent):
         agent.wait_until_up()
         yield agent
