@@ -118,6 +118,24 @@ def test_alias_on_another_node_gets_its_full_timeout_once_the_script_is_gone(clu
     cluster.wait_until(lambda: not c1.get("agent/services"), within_s=15)
 
 
+@pytest.mark.parametrize("is_remote", [False, True])
+def test_alias_deregisters_its_service_if_another_check_of_the_target_fails(cluster, is_remote):
+    s1 = stop_and_disallow(cluster)
+    s1.start()
+    [agent] = cluster.start("c1") if is_remote else [s1]
+    s1.put("agent/check/register", {"Name": "ttl", "ServiceID": "db", "TTL": "1h"})
+    alias = {"AliasService": "db", "DeregisterCriticalServiceAfter": "1m"}
+    agent.register("db-proxy", 8080, Check=alias | {"AliasNode": "s1" if is_remote else ""})
+
+    cluster.advance(45)
+    s1.put("agent/check/pass/ttl")
+    cluster.advance(70)
+    s1.put("agent/check/fail/ttl")
+    cluster.advance(50)
+    assert '"ttl" failing' in agent.get("agent/checks")["service:db-proxy"]["Output"]
+    cluster.wait_until(lambda: "db-proxy" not in agent.get("agent/services"), within_s=15)
+
+
 def test_tag_check_turns_off_only_its_tag(cluster):
     s1 = stop_and_disallow(cluster, Tag="primary")
     s1.start()
