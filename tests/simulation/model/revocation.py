@@ -24,7 +24,7 @@ def revoke(state):
 
 def begin_reads(state, node):
     """Return requests for that key with the revoked token, if there is one."""
-    if not (token := state.revoked_token) or node.datacenter != "dc1":
+    if not (token := state.revoked_token) or node.datacenter != "dc1" or _is_dry_run(state):
         return []
     key, secret = _key_after(token), token["SecretID"]
     mode = scheduler.rng.choice(("", "stale", "consistent"))
@@ -35,8 +35,14 @@ def begin_reads(state, node):
 
 
 def check_read(state, node, response):
-    if response.status == 200 and "after-revocation/" in response.text:
+    if response.status == 200 and "after-revocation/" in response.text and not _is_dry_run(state):
         state.report("revoked-reads-nothing-new", f"a revoked token gets {response} on {node}")
+
+
+def _is_dry_run(state):
+    # With `acl.enforce = false`, a server allows any KV read:
+    # acl.md#enable-acls-in-a-running-cluster
+    return not all(one.settings["acl"].get("enforce", True) for one in state.cluster.servers())
 
 
 def _key_after(token):
