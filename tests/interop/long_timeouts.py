@@ -2,7 +2,7 @@
 
 With the default limits, a server that stalls for a second on a busy machine causes a Raft election
 or an unconfirmed write, and a slow restart discards the results of health checks. That is correct
-behavior, but it would fail the tests that allow no failed request.
+behavior, but it would fail tests that expect no failed request or lost result.
 """
 
 import sys

@@ -22,7 +22,8 @@ A schedule is a line of steps, such as `cluster s1 c1; write key c1 a 1; kill s1
     revocation    The invariant that a revoked token reads nothing new
     convergence   The invariants that hold once the faults have ended
     starts        The invariant that a starting agent gives the whole answer or an error
-    witnesses     Asks the synced agents what that whole answer is
+    peer_answers  Asks the synced agents what that whole answer is
 
-The invariants use only DNS and HTTP. Every exemption from them cites the manual.
+The invariants use only DNS, HTTP and an agent's saved list of peers. Every exemption from them
+cites the manual.
 """

@@ -11,7 +11,7 @@ from functools import partial
 from tests.simulation.clients import Query
 from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.model import discovery, revocation
-from tests.simulation.model.witnesses import Witnesses
+from tests.simulation.model.peer_answers import PeerAnswers
 
 POLL_S = 0.05
 PAUSE_S_MAX = 1.0
@@ -29,7 +29,7 @@ class StartWatch:
         self._asks_at, self._pause_s = scheduler.now, POLL_S
         self._pending = {}
         """For each request in progress, the function that checks its response."""
-        self._witnesses = Witnesses(state, node)
+        self._peer_answers = PeerAnswers(state, node)
         state.note_start(node)
         scheduler.after(0, self._poll)
 
@@ -38,9 +38,9 @@ class StartWatch:
         if node.process is not self._process or not node.is_running or now > self._ends_at:
             for request in self._pending:
                 request.cancel()
-            self._witnesses.close()
+            self._peer_answers.close()
             return
-        self._witnesses.poll()
+        self._peer_answers.poll()
         for request in [one for one in self._pending if one.is_done()]:
             self._pending.pop(request)(request.wait())
         if node.is_listening() and now >= self._asks_at:
@@ -68,11 +68,11 @@ class StartWatch:
     def _check_dns(self, asked_at, must_read, answer):
         state, node = self._state, self._node
         if answer.code in ("NOERROR", "NXDOMAIN"):
-            self._witnesses.note_answer("DNS", answer.values, asked_at)
+            self._peer_answers.note_answer("DNS", answer.values, asked_at)
         elif must_read and discovery.must_read(state, node):
             state.report("start-ends", f"{node} still answers with {answer.code}")
 
     def _check_http(self, asked_at, response):
         if response.status == 200:
             ports = [one["Service"]["Port"] for one in response.json]
-            self._witnesses.note_answer("HTTP", ports, asked_at)
+            self._peer_answers.note_answer("HTTP", ports, asked_at)

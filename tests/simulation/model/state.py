@@ -138,7 +138,8 @@ class State:
     def synced_peers(self, node):
         """Return the synced agents that have been in reach of `node` ever since it started.
 
-        Packet loss and blocked ports count as a cut: catalog-guarantees.md#limits-of-the-first-sync
+        This uses only the schedule, so it omits every peer that has had a fault, packet loss or a
+        blocked port. `peer_answers.py` has the stricter rule for a starting agent's answers.
         """
         if node in self.small_side:
             peers = {peer for peer, is_intact in self.small_side.items() if is_intact}

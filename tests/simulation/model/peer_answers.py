@@ -17,9 +17,9 @@ from tests.simulation.model.records import port_of
 from tests.simulation.node import ALIVE
 
 HEAVY_LOSS = 0.2
-"""From this share of lost packets on, the agent's waits can end before the members arrive."""
+"""With at least this share of lost packets, the agent's waits can end too early."""
 MISSING_MEMBER_S = 1.0
-"""How long an agent waits for the last members, and so the age from which it must know a change."""
+"""A starting agent waits only this long for the last members, so it may lack a newer instance."""
 ROUND_S = 1.0
 """The time between two rounds of requests to the synced agents."""
 LOOKUP = "health/service/web?routed"
@@ -35,7 +35,7 @@ class Omission(NamedTuple):
     answered_at: float
 
 
-class Witnesses:
+class PeerAnswers:
     """Asks the synced agents in reach of a starting `node` for the instances of `web`."""
 
     def __init__(self, state, node):
@@ -44,11 +44,11 @@ class Witnesses:
         """The hosts whose link to `node` has worked ever since its start."""
         self._ips = {host: host.ip for host in (node, *self._in_reach)}
         self._synced = {peer: peer.process for peer in self._in_reach}
-        """The process of each of those agents that has been synced for as long."""
+        """The process of each agent in reach that has been synced ever since `node` started."""
         self._found_at = dict.fromkeys(_known_peers(state, node), -inf)
-        """Since when `node` has known the address of each peer."""
+        """The time at which `node` learned each peer's address."""
         self._returned_since = dict.fromkeys(self._in_reach, -inf)
-        """For each host, since when all synced agents have returned its instance."""
+        """The time from which all synced agents have returned each host's instance."""
         self._omissions = []
         self._round_at, self._readiness, self._lookups, self._members = -inf, {}, {}, None
 
