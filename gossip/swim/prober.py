@@ -266,7 +266,12 @@ class Prober:
         if target is None:
             return
         nackers = ping_indirectly(
-            self._context, self._packets, target, probe.seq_no, count=self._config.indirect_count
+            self._context,
+            self._packets,
+            target,
+            probe.seq_no,
+            count=self._config.indirect_count,
+            neighbors=self._small_side.neighbors,
         )
         probe.expect_nacks(len(nackers))
         if self._config.tcp_pings and pmax(target.vsn) >= PMAX_TCP_PING:

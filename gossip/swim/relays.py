@@ -1,5 +1,6 @@
 """Indirect pings: chooses the members that ping a target on this member's behalf (8.2)."""
 
+from collections.abc import Iterable
 from typing import Final
 
 from gossip.swim.context import SwimContext
@@ -26,12 +27,21 @@ def note_ack(context: SwimContext, target: MemberName, source: Address) -> None:
 
 
 def ping_indirectly(
-    context: SwimContext, packets: PacketBuilder, target: MemberEntry, seq_no: SeqNo, *, count: int
+    context: SwimContext,
+    packets: PacketBuilder,
+    target: MemberEntry,
+    seq_no: SeqNo,
+    *,
+    count: int,
+    neighbors: Iterable[MemberEntry] = (),
 ) -> list[MemberEntry]:
     """Ask up to `count` random alive members, and at most `indirect_count`, to ping `target`.
 
     If there are several, one is the relay that `note_ack` remembered. Return the relays that
     will send a nack if the target does not respond.
+
+    `neighbors` are the few members that are reachable during a partition. If none of them was
+    chosen, ask one as an extra relay, because its nack shows that the local member is not alone.
     """
     config, local, topology = context.config.swim, context.local, context.topology
 
@@ -47,6 +57,9 @@ def ping_indirectly(
     useful = None if context.useful_relay is None else context.table.get(context.useful_relay)
     if len(relays) > 1 and useful is not None and may_relay(useful) and useful not in relays:
         relays[0] = useful
+    usable_neighbors = [entry for entry in neighbors if may_relay(entry)]
+    if relays and usable_neighbors and set(relays).isdisjoint(usable_neighbors):
+        relays.append(context.rng.choice(usable_neighbors))
     nackers = [relay for relay in relays if config.lifeguard and pmax(relay.vsn) >= PMAX_NACK]
     for relay in relays:
         ping_through(context, packets, relay, target, seq_no, wants_nack=relay in nackers)

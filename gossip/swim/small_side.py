@@ -16,8 +16,8 @@ A new process has never reached the silent members, so a firewall may always hav
 consults its neighbors instead: it also stops if a dependent answers in step 1, or if no member has
 answered by the end of step 2. In step 3, it pings through ordinary members if no hub has answered.
 
-The result goes only to the application, as `ReachChanged`. It is not gossiped and changes no
-member's state, so a wrong result cannot affect other members.
+The result goes to the application as `ReachChanged`, and gives each probe a reachable relay. It is
+not gossiped and changes no member's state, so a wrong result cannot affect other members.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -81,6 +81,11 @@ class SmallSideDetector:
         """The latest TCP pings, except those to which the host has not responded at all."""
         self._reported: dict[MemberEntry, Incarnation] = {}
         """The members that are reported as silent, with their incarnations at that time."""
+
+    @property
+    def neighbors(self) -> Sequence[MemberEntry]:
+        """The members that have answered, if the local member is currently reported as cut off."""
+        return self._reached if self._reported else ()
 
     def begin(self, *, now: float) -> None:
         """Begin a test unless one is running. Call this when relays fail to answer a probe."""

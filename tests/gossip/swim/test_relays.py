@@ -10,16 +10,23 @@ from tests.gossip.machines import NON_MEMBER, address, alive, name
 from tests.gossip.swim.bench import STATES, SwimBench, addressed, speaking
 
 
-def ask(bench, count):
+def ask(bench, count, neighbors=()):
     """Ping m1 indirectly. Return the relays' addresses and requests, and the expected nacks."""
     effects = []
     packets = PacketBuilder(bench.context, bench.user_rumors, room_bytes=1000, emit=effects.append)
-    nackers = ping_indirectly(bench.context, packets, bench.entry(1), SeqNo(7), count=count)
+    nackers = ping_indirectly(
+        bench.context,
+        packets,
+        bench.entry(1),
+        SeqNo(7),
+        count=count,
+        neighbors=[bench.entry(number) for number in neighbors],
+    )
     return addressed(IndirectPing, effects), [relay.address for relay in nackers]
 
 
-def relays(bench, count=3):
-    return [to for to, _ in ask(bench, count)[0]]
+def relays(bench, count=3, neighbors=()):
+    return [to for to, _ in ask(bench, count, neighbors)[0]]
 
 
 @pytest.mark.parametrize(("count", "expected"), [(1, 1), (3, 3), (5, 3)])
@@ -50,6 +57,26 @@ def test_with_the_ring_the_relay_that_delivered_an_ack_is_one_of_several(
     choices = [relays(bench, count) for _ in range(20)]
     assert all(len(set(chosen)) == count for chosen in choices)
     assert all(address(2) in chosen for chosen in choices) is is_always_used
+
+
+def test_one_neighbor_is_added_unless_the_random_relays_include_one():
+    bench = SwimBench(8)
+    neighbors = {address(2), address(3)}
+    choices = [relays(bench, neighbors=[2, 3]) for _ in range(40)]
+    assert {len(chosen) for chosen in choices} == {3, 4}
+    for chosen in choices:
+        assert neighbors.intersection(chosen)
+        assert (len(chosen) == 4) == neighbors.isdisjoint(chosen[:3])
+
+
+def test_neighbor_does_not_relay_if_indirect_pings_are_turned_off():
+    assert relays(SwimBench(8, indirect_count=0), neighbors=[2]) == []
+
+
+def test_neighbor_does_not_relay_if_it_is_the_target_or_suspect():
+    bench = SwimBench(4)
+    bench.put(2, "suspect")
+    assert sorted(relays(bench, neighbors=[1, 2])) == [address(3), address(4)]
 
 
 @pytest.mark.parametrize(

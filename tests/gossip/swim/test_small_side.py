@@ -1,5 +1,6 @@
 """When a member concludes that it is cut off from nearly all others, and when it must not."""
 
+from collections import Counter
 from itertools import product
 
 import pytest
@@ -8,7 +9,7 @@ from gossip.serf.events import MemberStatus
 from gossip.swim.effects import OpenPushPull, OpenTcpPing, ReachChanged
 from gossip.swim.small_side import BATCH_SIZE
 from gossip.swim.tcp_ping import NO_RESPONSE, REFUSED, TIMEOUT
-from gossip.wire.messages import Ack, IndirectPing, Ping
+from gossip.wire.messages import Ack, IndirectPing, Nack, Ping
 from svcmesh.simulate.network import Link
 from tests.faults.firewalls import FirewalledPool
 from tests.gossip.machines import ME, address, alive, name, of_type
@@ -103,6 +104,33 @@ def test_member_that_joins_later_is_reported_as_reached_once_it_answers(answers)
         bench.silent.add(address(21))
     bench.receive(alive(21, 1))
     assert bench.results(3) == [ReachChanged(first.silent, first.reached | {name(21)})] * answers
+
+
+def unanswered_probe_counts(bench, duration_s):
+    """Let the reachable relays send their nacks. Return the count after each step."""
+    counts, end_at = [], bench.now + duration_s
+    while bench.now < end_at:
+        for to, request in addressed(IndirectPing, bench.step()):
+            if to not in bench.silent and request.nack:
+                bench.receive(Nack(request.seq_no), to)
+        counts.append(bench.swim.unanswered_probe_count)
+    return counts
+
+
+def test_every_probe_on_a_small_side_gets_a_response_until_the_neighbor_is_silent_too():
+    bench = CutOffBench(40, near=1, suspicion_mult=100)
+    assert bench.results()
+    unanswered_probe_counts(bench, 20)
+    assert set(unanswered_probe_counts(bench, 100)) == {0}
+    bench.silent.add(address(1))
+    assert unanswered_probe_counts(bench, 30)[-1] >= 2
+
+
+def test_probes_have_no_extra_relay_unless_a_cut_is_reported():
+    bench = CutOffBench(40, near=11, suspicion_mult=100)
+    assert bench.results(200) == []
+    requests = Counter(request.seq_no for _, request in addressed(IndirectPing, bench.effects))
+    assert max(requests.values()) == 3
 
 
 @pytest.mark.parametrize("failure", [REFUSED, TIMEOUT])

@@ -1,5 +1,7 @@
 """docs/discovery/failures.md: "The small side of a partition"."""
 
+import pytest
+
 from svcmesh.routing.explanation import UNREACHED
 from tests.simulation.cluster import GOSSIP
 
@@ -93,3 +95,15 @@ def test_share_of_a_silent_target_stays_in_the_local_datacenter(cluster):
     [stage] = c1.get("routing/web?status")["Stages"]
     shares = [(one["Weight"], one["Share"]) for one in stage["Targets"]]
     assert shares == [(90, 0), (5, 0.95), (5, 0.05)]
+
+
+@pytest.mark.slow
+def test_clients_that_are_cut_off_together_are_not_alone_until_they_lose_each_other(cluster):
+    _, c1, c2, *_ = cluster.start("s1 " + " ".join(f"c{number}" for number in range(1, 20)))
+    cluster.advance(12)
+    cluster.isolate(c1, c2)
+    for _ in range(120):
+        cluster.advance(0.5)
+        assert c1.dns("missing.service") == c2.dns("missing.service") == ("NXDOMAIN", [])
+    cluster.isolate(c1)
+    cluster.wait_until(lambda: c1.dns("missing.service") == ("SERVFAIL", []), within_s=30)
