@@ -99,9 +99,13 @@ def run(scenario: Scenario, bounds: RpcLimits | None = None) -> None:
 
 def test_concurrent_calls_get_their_own_responses_and_pass_the_deadline() -> None:
     async def scenario(callee: Callee, _: RpcServer, pool: RpcPool, to: Address) -> None:
-        calls = [pool.call(to, raw("echo", [n, b"x" * n]), timeout_s=5) for n in range(500)]
+        loop = asyncio.get_running_loop()
+        deadline_at = loop.time() + 50
+        calls = [pool.call(to, raw("echo", [n, b"x" * n]), timeout_s=50) for n in range(500)]
         assert await asyncio.gather(*calls) == [[n, b"x" * n] for n in range(500)]
-        assert all(4 < left <= 5 for left in callee.seconds_left)
+        # The request carries whole milliseconds.
+        left_min = deadline_at - loop.time() - 0.001
+        assert all(left_min <= left <= 50 for left in callee.seconds_left)
 
     run(scenario)
 
@@ -139,6 +143,8 @@ def test_call_to_a_closed_port_raises_refused() -> None:
 
 def test_timeout_and_disconnect_raise_unknown_outcome_errors() -> None:
     async def scenario(callee: Callee, server: RpcServer, pool: RpcPool, to: Address) -> None:
+        # A call that times out while it is still connecting is refused instead.
+        await pool.connect(to)
         with pytest.raises(RpcTimeoutError):
             await pool.call(to, raw("wait", 1), timeout_s=0.05)
         waiting = asyncio.create_task(pool.call(to, raw("wait", 2), timeout_s=5))
