@@ -41,7 +41,7 @@ def ping_indirectly(
     will send a nack if the target does not respond.
 
     `neighbors` are the few members that are reachable during a partition. If none of them was
-    chosen, ask one as an extra relay, because its nack shows that the local member is not alone.
+    chosen, ask one in addition to that limit, because its nack shows that the local network works.
     """
     config, local, topology = context.config.swim, context.local, context.topology
 

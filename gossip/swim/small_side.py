@@ -16,8 +16,8 @@ A new process has never reached the silent members, so a firewall may always hav
 consults its neighbors instead: it also stops if a dependent answers in step 1, or if no member has
 answered by the end of step 2. In step 3, it pings through ordinary members if no hub has answered.
 
-The result goes to the application as `ReachChanged`, and gives each probe a reachable relay. It is
-not gossiped and changes no member's state, so a wrong result cannot affect other members.
+The result goes to the application as `ReachChanged`. While it holds, probes use a member that has
+answered as a relay. It is not gossiped, and changes no member's state.
 """
 
 from collections.abc import Callable, Iterable, Sequence
