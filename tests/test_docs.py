@@ -83,9 +83,15 @@ def test_changelog_has_no_duplicates_and_starts_with_this_version() -> None:
 
 def test_changelog_names_the_commit_of_each_earlier_release() -> None:
     _, *headings = re.findall(r"^## (.+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
-    commits = [re.fullmatch(r"[\d.]+ \([\d-]+, commit `(\w+)`\)", one)[1] for one in headings]
-    assert commits[:2] == [*reversed(SUPPORTED_RELEASES)]
-    assert headings[1].startswith(OLDEST_SUPPORTED_RELEASE)
+    heading = re.compile(r"([\d.]+) \([\d-]+, commit `(\w+)`\)")
+    commits = dict(heading.fullmatch(one).groups() for one in headings)
+    newest, *_ = commits.values()
+    assert (commits[OLDEST_SUPPORTED_RELEASE], newest) == SUPPORTED_RELEASES
+
+
+def test_oldest_supported_release_is_two_minor_releases_before_this_one() -> None:
+    major, minor, _ = __version__.split(".")
+    assert f"{major}.{int(minor) - 2}.0" == OLDEST_SUPPORTED_RELEASE
 
 
 def test_files_of_the_tour_of_the_core_exist() -> None:
