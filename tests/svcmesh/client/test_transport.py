@@ -144,5 +144,6 @@ async def test_response_is_complete_if_agent_is_synced_or_alone(
     transport = Transport(resolve_api_connection(agent.address))
     answer = await transport.get("/v1/health/service/web", timeout_s=30)
     assert answer.is_complete is is_whole
+    assert answer.is_alone is ("X-Svcmesh-Alone" in headers)
     await transport.close()
     await agent.stop()
