@@ -1,4 +1,4 @@
-"""Agents of this code and of the last two releases work together in both directions."""
+"""Agents of this code and of the oldest and newest supported releases work in both directions."""
 
 import base64
 import json

@@ -1,5 +1,6 @@
 """A rolling upgrade under load, from the previous release's Debian package to that of HEAD.
 
+If HEAD is a patch release of that release, a rolling downgrade follows.
 Uncommitted changes are not part of the package. Packages are kept in pytest's cache directory.
 """
 
@@ -18,7 +19,6 @@ from typing import NamedTuple
 import pytest
 from dnslib import EDNS0, RCODE, DNSRecord
 
-from svcmesh import __version__
 from tests.interop.packaged_cluster import CLIENTS, SERVERS, Host, packaged_cluster
 from tests.interop.processes import wait_until
 from tests.interop.releases import UPGRADED_RELEASE, debian_package
@@ -142,6 +142,41 @@ def is_allowed(host: Host, source: str) -> bool:
     return host.http(f"/v1/connect/intentions/check?source={source}&destination=web")["Allowed"]
 
 
+def release_of(package: Path) -> str:
+    """Return the version in a package's name, without the suffix of an unreleased build."""
+    return package.name.split("_")[1].partition("~")[0]
+
+
+def install_under_load(hosts: list[Host], package: Path, loads: list[Load]) -> None:
+    """Install `package` on one host at a time, while every host gets queries and writes."""
+    with repeating([action for load in loads for action in (load.query, load.write)]):
+        wait_for_writes(loads)
+        # Start with the leader, so that a server of the former release leads one of the other.
+        leader = hosts[-1].http("/v1/status/leader").partition(":")[0]
+        for host in sorted(hosts, key=lambda host: host.address != leader):
+            host.install(package)
+            host.wait_until_servers_are_healthy()
+            wait_for_writes(loads)
+
+
+def assert_no_query_failed(loads: list[Load], log_folder: Path) -> None:
+    """Check each agent's DNS answers and log, and forget the failures during its restart."""
+    for load in loads:
+        (log_folder / f"{load.host.name}.log").write_text(load.host.journal())
+    for load in loads:
+        host = load.host
+        print(  # noqa: T201 -- the summary that `pytest -s` shows
+            f"{host.name}: {load.answer_count} DNS answers, {len(load.failed_queries)} failed "
+            f"queries, {len(load.keys)} keys, {len(load.services)} registrations; "
+            f"writes that failed outside its restart: {while_running(host, load.failed_writes)}"
+        )
+        assert "Traceback" not in host.journal(), f"see {log_folder}/{host.name}.log"
+        assert while_running(host, load.failed_queries) == [], f"see the logs in {log_folder}"
+        assert "no server is alive" not in host.journal().rpartition("Starting svcmesh")[2]
+        load.failed_queries.clear()
+        load.failed_writes.clear()
+
+
 @pytest.mark.filterwarnings("ignore::ResourceWarning")  # dnslib leaks its socket on a timeout
 def test_rolling_package_upgrade_loses_no_write_and_fails_no_dns_query(
     tmp_path: Path, cache: pytest.Cache
@@ -151,6 +186,7 @@ def test_rolling_package_upgrade_loses_no_write_and_fails_no_dns_query(
         old, new = pool.map(debian_package, [UPGRADED_RELEASE, "HEAD"], [packages] * 2)
     versions = [package.name.split("_")[1] for package in (old, new)]
     subprocess.run(["dpkg", "--compare-versions", versions[0], "lt", versions[1]], check=True)
+    is_patch_release = release_of(old).split(".")[:2] == release_of(new).split(".")[:2]
 
     with packaged_cluster(tmp_path, old, shared=packages) as hosts:
         client = hosts[-1]
@@ -163,33 +199,18 @@ def test_rolling_package_upgrade_loses_no_write_and_fails_no_dns_query(
         assert client.http(f"/v1/kv/lock?acquire={session}", "held") is True
 
         loads = [Load(host) for host in hosts]
-        with repeating([action for load in loads for action in (load.query, load.write)]):
-            wait_for_writes(loads)
-            # Upgrade the leader first, so that an old server leads a new one.
-            leader = client.http("/v1/status/leader").partition(":")[0]
-            for host in sorted(hosts, key=lambda host: host.address != leader):
-                host.install(new)
-                host.wait_until_servers_are_healthy()
-                wait_for_writes(loads)
+        for package in [new, old] if is_patch_release else [new]:
+            install_under_load(hosts, package, loads)
 
-        for host in hosts:
-            (tmp_path / f"{host.name}.log").write_text(host.journal())
-        for load in loads:
-            host = load.host
-            print(  # noqa: T201 -- the summary that `pytest -s` shows
-                f"{host.name}: {load.answer_count} DNS answers, {len(load.keys)} keys, "
-                f"{len(load.services)} registrations; writes that failed outside its restart: "
-                f"{while_running(host, load.failed_writes)}"
-            )
-            assert "Traceback" not in host.journal(), f"see {tmp_path}/{host.name}.log"
-            assert while_running(host, load.failed_queries) == [], f"see the logs in {tmp_path}"
-            assert "no server is alive" not in host.journal().rpartition("Starting svcmesh")[2]
-            assert_nothing_is_lost(host, loads)
-            assert (is_allowed(host, "api"), is_allowed(host, "other")) == (True, False)
-            assert host.http("/v1/agent/connect/ca/roots")["ActiveRootID"] == root_id
-            assert host.http("/v1/agent/connect/ca/leaf/api")["Service"] == "api"
-            with pytest.raises(urllib.error.HTTPError, match="403"):
-                host.http("/v1/kv/lock", token="")
-        assert client.http("/v1/kv/lock")[0]["Session"] == session
-        members = [line.split() for line in client.svcmesh("members").splitlines()[1:]]
-        assert [(row[2], row[4]) for row in members] == [("alive", __version__)] * len(hosts)
+            assert_no_query_failed(loads, tmp_path)
+            for host in hosts:
+                assert_nothing_is_lost(host, loads)
+                assert (is_allowed(host, "api"), is_allowed(host, "other")) == (True, False)
+                assert host.http("/v1/agent/connect/ca/roots")["ActiveRootID"] == root_id
+                assert host.http("/v1/agent/connect/ca/leaf/api")["Service"] == "api"
+                with pytest.raises(urllib.error.HTTPError, match="403"):
+                    host.http("/v1/kv/lock", token="")
+            assert client.http("/v1/kv/lock")[0]["Session"] == session
+            members = [line.split() for line in client.svcmesh("members").splitlines()[1:]]
+            expected = ("alive", release_of(package))
+            assert [(row[2], row[4]) for row in members] == [expected] * len(hosts)
