@@ -73,12 +73,7 @@ def run_step(
             # The status code would make an ordinary wait look like a failure.
             raise NotYetError(_STATUS_ERROR.sub(r"\1", str(error))) from None
 
-    try:
-        return keep_trying(attempt, what=what, advice=advice)
-    except CommandError as error:
-        if (log := agent.log_tail()) not in error.text:
-            error.text = f"{log}\n{error.text}"
-        raise
+    return keep_trying(attempt, what=what, advice=advice)
 
 
 def require_leader(client: Client) -> None:

@@ -57,7 +57,11 @@ class TemporaryAgent:
 def temporary_agent(
     settings: str, *, user: tuple[int, int] | None, lock_fd: int
 ) -> Iterator[TemporaryAgent]:
-    """Run a server with the HCL `settings` as `user`. It holds `lock_fd` until it exits."""
+    """Run a server with the HCL `settings` as `user`. It holds `lock_fd` until it exits.
+
+    The agent's log is deleted afterward, so its last lines are added to a `CommandError` that the
+    block raises. They often have the cause, such as a full disk.
+    """
     with (
         tempfile.TemporaryDirectory(prefix="svcmesh-") as directory,
         tempfile.TemporaryFile() as log,
@@ -87,11 +91,16 @@ def temporary_agent(
             extra_groups=None if user is None else [],
         )
         assert process.stdin is not None
+        agent = TemporaryAgent(process, socket, log)
         try:
             # If the agent has already failed, `TemporaryAgent.client` reports why.
             with suppress(BrokenPipeError):
                 process.stdin.write(f"{json.dumps(given)}\n".encode())
-            yield TemporaryAgent(process, socket, log)
+            yield agent
+        except CommandError as error:
+            if (tail := agent.log_tail()) not in error.text:
+                error.text = f"{tail}\n{error.text}"
+            raise
         finally:
             process.stdin.close()
             try:
