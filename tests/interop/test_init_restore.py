@@ -1,5 +1,6 @@
 """`svcmesh init -restore` with real agents. `tests/rehearsal` has the whole recovery."""
 
+import os
 import re
 import shutil
 import signal
@@ -9,8 +10,11 @@ from pathlib import Path
 import pytest
 
 from cli.main import main
+from svcmesh.catalog.external.set_aside import replay_copy_untrusted
+from svcmesh.lib.disk.journal import Journal
 from tests.interop.processes import wait_until
 from tests.interop.releases import PREVIOUS_RELEASE, earlier_release
+from tests.interop.test_disks import small_disk
 from tests.interop.test_init import Cluster, Host, cluster  # noqa: F401 -- a fixture
 from tests.interop.test_rebuild_secondary import edit_settings, stop
 
@@ -178,3 +182,66 @@ def test_archive_with_outdated_tokens_needs_a_token_from_the_snapshot(s1, monkey
     output = one_line(Host(s1.cluster, "r1", s1.address).init("", *FLAGS))
     assert "share no token" in output
     assert f"A lost server had the address {s1.address}" in output
+
+
+def register(server, node):
+    body = {"Node": node, "Address": "127.0.0.77", "Service": {"Service": "db"}}
+    server.http("catalog/register", body)
+
+
+def external_nodes(server):
+    return [one["Node"] for one in server.http("catalog/service/db")]
+
+
+def saved_journal(host):
+    return replay_copy_untrusted(host.data / "external.journal", datacenter="dc1")
+
+
+def test_current_journal_is_installed_with_its_timestamps(s1, r1):
+    register(s1, "kept"), register(s1, "retired")
+    back_up(s1)
+    s1.http("catalog/deregister", {"Node": "retired"})
+    register(s1, "newer")
+    stop(s1.agent)
+    # This is the journal of a day later, when the tombstones have been purged.
+    content = saved_journal(s1)
+    content.rows = {key: row for key, row in content.rows.items() if row.raw is not None}
+    Journal(Path("saved.journal")).replace(content.pack(after=0))
+
+    output = one_line(r1.init("", *FLAGS, "-records=saved.journal"))
+    assert "lacks: node retired. They were not restored" in output
+    assert "may be older" not in output
+    r1.start()
+    r1.wait_for_write()
+    assert external_nodes(r1) == ["kept", "newer"]
+    r1.cli("snapshot", "save", "next.snap")
+    assert re.search("Nodes without an agent +2", r1.cli("snapshot", "inspect", "next.snap"))
+    stop(r1.agent)
+    assert saved_journal(r1).rows == content.rows
+
+
+def test_journal_that_is_older_than_the_snapshot_is_imported_with_a_warning(s1, r1):
+    register(s1, "older")
+    shutil.copy(s1.data / "external.journal", "saved.journal")
+    register(s1, "newer")
+    back_up(s1)
+    stop(s1.agent)
+
+    output = one_line(r1.init("", *FLAGS, "-records=saved.journal"))
+    assert "-records may be older than the snapshot" in output
+    assert "lacks: node newer. They were restored" in output
+    r1.start()
+    r1.wait_for_write()
+    assert external_nodes(r1) == ["newer", "older"]
+
+
+def test_failed_restore_shows_the_temporary_agents_log(s1, r1):
+    s1.http("kv/large", os.urandom(200_000).hex())
+    back_up(s1)
+    stop(s1.agent)
+    r1.data.parent.mkdir()
+    with small_disk(r1.data):
+        failed = r1.try_init("", *FLAGS)
+    assert "Cannot load backup.snap" in failed.stderr
+    assert "No space left on device" in failed.stderr
+    assert s1.cluster.management not in failed.stderr

@@ -15,6 +15,8 @@ from msgspec import Struct
 from svcmesh.acl import agent_tokens
 from svcmesh.acl.agent_tokens import TokenKind
 from svcmesh.acl.token_sync import is_random
+from svcmesh.catalog.external import journal_writer
+from svcmesh.catalog.external.recovery import CHECKSUM_FILE
 from svcmesh.cluster.lan.peers import LAN_FILES, WAN_FILES
 from svcmesh.config.sources import read_files
 from svcmesh.lib.disk.config_dir import list_config_files
@@ -202,6 +204,13 @@ class Host:
         path = self.data_dir / agent_tokens.FILE
         if rest := agent_tokens.without_tokens(self._read_agent_file(agent_tokens.FILE), kinds):
             _write(path, rest, 0o600, owner=path.lstat().st_uid)
+
+    def replace_journal(self, content: bytes) -> None:
+        """Replace the journal of external records. The agent must not be running."""
+        # The agent would consider the new journal damaged if it found the old one's checksum.
+        (self.data_dir / CHECKSUM_FILE).unlink(missing_ok=True)
+        owner = -1 if (user := self.agent_user) is None else user[0]
+        _write(self.data_dir / journal_writer.FILE_NAME, content, 0o600, owner=owner)
 
     def overriding_settings(self) -> Iterator[tuple[Path, str]]:
         """Yield the file and name of each setting that overrides a secret in `svcmesh.hcl`."""

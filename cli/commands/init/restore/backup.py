@@ -3,16 +3,14 @@
 import hashlib
 import os
 import stat
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final
 
 from msgspec import Struct
 
 from svcmesh.acl.records import Token
-from svcmesh.catalog.external.set_aside import replay_copy_untrusted
 from svcmesh.config import load_config
-from svcmesh.lib.files import KEY_ARCHIVE, STATE_FILE, read_limited
+from svcmesh.lib.files import KEY_ARCHIVE, read_limited
+from svcmesh.store.forwarding.archive import read_archive_untrusted
 
 from ....errors import CommandError
 from ..host import Host, Identity, State, new_secret
@@ -21,6 +19,7 @@ from ..settings import render_settings
 from .errors import UnusableFileError, checking
 from .key_archive import read_config_dir_untrusted
 from .lost_server import KEPT, LostServer
+from .records import CopiedJournal, SavedRecords, read_journal, read_records_untrusted
 from .saved_tokens import SavedTokens, read_tokens_untrusted
 
 MANAGEMENT_VARIABLE: Final = "CONSUL_HTTP_TOKEN"
@@ -34,8 +33,8 @@ class Backup(Struct, frozen=True, kw_only=True):
     lost: LostServer
     saved: SavedTokens
     management: Token
-    journal: bytes
-    """Empty without `-records`."""
+    journal: CopiedJournal | None
+    """None without `-records`."""
     hash: str
     """The hash of the three files."""
 
@@ -70,14 +69,14 @@ def read_backup(host: Host, options: Options) -> Backup:
                 f"it is from {lost.datacenter}, but -datacenter is {options.datacenter}"
             )
     with checking("-restore", options.restore):
-        saved, snapshot_hash = _read_snapshot(options.restore)
+        saved, records, snapshot_hash = _read_snapshot(options.restore)
         given_secret = os.environ.get(MANAGEMENT_VARIABLE, "").strip()
         _check_same_datacenter(saved, lost, given_secret, archive_name=options.keys)
         management = saved.management_token([lost.management_secret, given_secret])
-    journal = b""
+    journal = None
     if options.records:
         with checking("-records", options.records):
-            journal = _read_journal(options.records, lost.datacenter, saved.cluster_id)
+            journal = read_journal(options.records, records, datacenter=lost.datacenter)
 
     node = options.node_name
     if node in {lost.settings.text("node_name").lower(), *saved.nodes(lost.datacenter)}:
@@ -91,7 +90,9 @@ def read_backup(host: Host, options: Options) -> Backup:
         saved=saved,
         management=management,
         journal=journal,
-        hash=hashlib.sha256(snapshot_hash + archive + journal).hexdigest(),
+        hash=hashlib.sha256(
+            snapshot_hash + archive + (journal.content if journal else b"")
+        ).hexdigest(),
     )
     with checking("-keys", options.keys):
         load_config({"hcl": backup.render_settings(host, options.on_loopback, agent_token="")}, [])
@@ -104,14 +105,17 @@ def shares_token(saved: SavedTokens, lost: LostServer) -> bool:
     return any(map(saved.has_secret, secrets))
 
 
-def _read_snapshot(path: str) -> tuple[SavedTokens, bytes]:
-    """Return a snapshot's tokens and its hash."""
+def _read_snapshot(path: str) -> tuple[SavedTokens, SavedRecords, bytes]:
+    """Verify a snapshot, and return its tokens, its external records and its hash."""
     if not stat.S_ISREG(os.stat(path).st_mode):
         raise UnusableFileError("it is not a regular file")
     with open(path, "rb") as file:
-        saved = read_tokens_untrusted(file)
+        with read_archive_untrusted(file) as archive:
+            if not archive.meta.is_svcmesh:
+                raise UnusableFileError("it is a Consul snapshot. See docs/consul/migration.md")
+            tokens, records = read_tokens_untrusted(archive), read_records_untrusted(archive)
         file.seek(0)
-        return saved, hashlib.file_digest(file, "sha256").digest()
+        return tokens, records, hashlib.file_digest(file, "sha256").digest()
 
 
 def _check_same_datacenter(
@@ -128,22 +132,3 @@ def _check_same_datacenter(
             f"clusters. If those tokens were rotated, set {MANAGEMENT_VARIABLE} to a management "
             "token from the time of the snapshot"
         )
-
-
-def _read_journal(path: str, datacenter: str, cluster_id: str) -> bytes:
-    journal = read_limited(path, STATE_FILE)
-    # Reading a damaged journal creates a file beside it.
-    with TemporaryDirectory() as directory:
-        copy = Path(directory, "journal")
-        copy.write_bytes(journal)
-        saved_in = replay_copy_untrusted(copy, datacenter=datacenter).cluster_ids
-    # An agent would silently discard an incomplete last line, as after a crash.
-    if not journal.endswith(b"\n"):
-        raise UnusableFileError("it is truncated. Copy it again, or from another client")
-    if cluster_id and saved_in and cluster_id not in saved_in:
-        raise UnusableFileError(
-            "it is from another cluster than the snapshot. If an earlier recovery replaced one "
-            "with the other, omit -records, and run svcmesh catalog import with this file before "
-            "you connect the clients"
-        )
-    return journal

@@ -24,12 +24,14 @@ _STORE_SETTINGS: Final = ("autopilot.", "connect.", "limits.catalog_")
 
 
 def load_backup(host: Host, options: Options, backup: Backup, state: State, lock_fd: int) -> None:
-    """Restore the snapshot, import the journal, and create the new server's agent token.
+    """Restore the snapshot and the journal, and create the new server's agent token.
 
     Raises:
         CommandError: A step failed.
+        OSError: The journal cannot be written.
     """
     settings, secret = _isolated_settings(host, options, backup), state.acl_secret
+    journal = backup.journal
     echo(f"Restoring {options.restore}")
     with temporary_agent(settings, user=host.agent_user, lock_fd=lock_fd) as agent:
         step = partial(run_step, agent, advice="Try again.")
@@ -37,13 +39,16 @@ def load_backup(host: Host, options: Options, backup: Backup, state: State, lock
         step("the ACL system", lambda client: bootstrap_acls(agent, client, secret), token=secret)
         with _loading(options.restore), open(options.restore, "rb") as file:
             agent.client(secret).upload("/v1/snapshot", file)
-        if backup.journal:
+        if journal and not journal.is_current:
             echo(f"Importing {options.records}")
             with _loading(options.records):
                 agent.client(secret).exchange(
-                    "PUT", "/v1/catalog/import", body=backup.journal, timeout_s=LONG_TIMEOUT_S
+                    "PUT", "/v1/catalog/import", body=journal.content, timeout_s=LONG_TIMEOUT_S
                 )
         step("the agent token", lambda client: create_agent_token(client, state), token=secret)
+    if journal and journal.is_current:
+        echo(f"Installing {options.records}")
+        host.replace_journal(journal.content)
 
 
 def _isolated_settings(host: Host, options: Options, backup: Backup) -> str:

@@ -9,7 +9,7 @@ from typing import Final
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.sources import read_files
 from svcmesh.lib.golang.formats import join_host_port
-from svcmesh.lib.phrases import replace_unprintable
+from svcmesh.lib.phrases import join_truncated, replace_unprintable
 
 from ....output import echo
 from ..host import Host
@@ -17,9 +17,11 @@ from ..options import RPC_PORT, TOKEN_VARIABLE
 from .backup import MANAGEMENT_VARIABLE, Backup, shares_token
 from .errors import MANUAL
 from .lost_server import LostServer
+from .records import CopiedJournal
 
 LAN_PORT: Final = 8301
 COLUMNS: Final = 100
+NAMED_RECORDS_MAX: Final = 50
 
 
 def report_restore(host: Host, backup: Backup) -> None:
@@ -59,18 +61,35 @@ def _warnings(host: Host, backup: Backup, config: AgentConfig) -> Iterator[str]:
         )
     if not shares_token(backup.saved, lost):
         yield "The archive and the snapshot share no token. Check that they are from one cluster."
-    if not backup.journal:
+    if backup.journal is None:
         yield (
             "Without -records, the snapshot's routing policies, prepared queries and external "
             "nodes replace the clients' newer ones. To keep those, copy external.journal from a "
             "client's data_dir, and run `svcmesh catalog import` with it here before step 1."
         )
+    else:
+        yield from _journal_warnings(backup.journal)
     if _was_server_address(config.advertise_addr, lost):
         yield (
             f"A lost server had the address {config.advertise_addr}, so other datacenters connect "
             "as soon as the agent runs. They get NXDOMAIN for this one's services until step 1 is "
             "done. A new address avoids that."
         )
+
+
+def _journal_warnings(journal: CopiedJournal) -> Iterator[str]:
+    if journal.has_records and not journal.is_current:
+        yield (
+            "-records may be older than the snapshot, so its records were written again. They "
+            "replace any changes to them that the clients have and this file lacks."
+        )
+    if names := join_truncated(journal.lacks, NAMED_RECORDS_MAX):
+        outcome = (
+            "They were not restored, because -records is newer."
+            if journal.is_current
+            else "They were restored. If you had deleted any, delete them again here before step 1."
+        )
+        yield f"The snapshot has records that -records lacks: {names}. {outcome}"
 
 
 def _steps(backup: Backup, config: AgentConfig) -> Iterator[tuple[str, ...]]:

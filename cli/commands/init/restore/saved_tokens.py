@@ -4,13 +4,13 @@ import re
 import time
 from collections import deque
 from collections.abc import Sequence
-from typing import IO, Final
+from typing import Final
 
 from msgspec import Struct
 
 from svcmesh.acl.join_tokens import JoinRole, JoinTokenRecord, token_description
 from svcmesh.acl.records import GLOBAL_MANAGEMENT, Token
-from svcmesh.store.forwarding.archive import read_archive_untrusted
+from svcmesh.store.forwarding.archive import SnapshotArchive
 from svcmesh.store.state.cluster_version import ACCESS_KEY
 from svcmesh.store.state.join_token_component import join_tokens_in
 from svcmesh.store.state.snapshot import StateReader
@@ -24,8 +24,6 @@ class SavedTokens(Struct, frozen=True):
     tokens: Sequence[Token]
     """The ACL tokens that have not expired."""
     join_tokens: Sequence[JoinTokenRecord]
-    cluster_id: str = ""
-    """The cluster that saved them. Empty if the snapshot does not record it."""
 
     def has_secret(self, secret: str) -> bool:
         return any(token.secret == secret for token in self.tokens)
@@ -71,19 +69,16 @@ class SavedTokens(Struct, frozen=True):
         )
 
 
-def read_tokens_untrusted(snapshot: IO[bytes]) -> SavedTokens:
-    """Verify a whole snapshot, and return its tokens.
+def read_tokens_untrusted(archive: SnapshotArchive) -> SavedTokens:
+    """Verify the whole state in a snapshot, and return its tokens.
 
     Raises:
-        SvcmeshError: The file is not an intact svcmesh snapshot.
-        OSError: The file cannot be read, or its temporary copy cannot be written.
+        SvcmeshError: The state is malformed.
+        OSError: Its temporary copy cannot be read.
     """
     reader = StateReader()
-    with read_archive_untrusted(snapshot) as archive:
-        if not archive.meta.is_svcmesh:
-            raise UnusableFileError("it is a Consul snapshot. See docs/consul/migration.md")
-        for piece in archive.state():
-            deque(reader.feed_untrusted(piece), maxlen=0)
+    for piece in archive.state():
+        deque(reader.feed_untrusted(piece), maxlen=0)
     head = reader.finish()
     try:
         join_tokens = join_tokens_in(head)
@@ -92,4 +87,4 @@ def read_tokens_untrusted(snapshot: IO[bytes]) -> SavedTokens:
     acls, wall_ms = head.get(ACCESS_KEY), int(time.time() * 1000)
     tokens = acls.records.tables[Token].values() if acls else ()
     unexpired = [one for one in tokens if not one.is_expired(wall_ms=wall_ms)]
-    return SavedTokens(unexpired, join_tokens, archive.meta.cluster_id)
+    return SavedTokens(unexpired, join_tokens)

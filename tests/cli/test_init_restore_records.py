@@ -1,0 +1,97 @@
+"""Whether `init -restore` installs or imports the journal that `-records` names."""
+
+import os
+
+import pytest
+
+from cli.commands.init.host import Host
+from cli.commands.init.restore.errors import UnusableFileError
+from cli.commands.init.restore.records import SavedRecords, read_journal
+from svcmesh.catalog.records import Kind, NodeRecord, QueryRecord
+from svcmesh.catalog.replica.entries import RecordKey
+from svcmesh.catalog.replica.external.hlc import COUNTER_BITS
+from svcmesh.catalog.replica.external.journal_format import Row, Transaction
+from svcmesh.lib.disk.journal import Journal
+
+SAVED_MS = 1_800_000_000_000
+BODY = NodeRecord("db", "10.0.0.1", "dc1")
+
+
+def node(name):
+    return RecordKey(name, Kind.NODE, "")
+
+
+@pytest.fixture
+def compare(tmp_path):
+    def compare(written_ms, bodies, *, ids=("old",), cluster_id="old", saved_ms=SAVED_MS):
+        """Compare a snapshot of `bodies` with a journal whose nodes were last changed as given."""
+        rows = {
+            node(name): Row(*node(name), "writer", 1, seq, wall_ms << COUNTER_BITS, None)
+            for seq, (name, wall_ms) in enumerate(written_ms.items(), 1)
+        }
+        content = Transaction(rows, datacenter="dc1", cluster_ids=ids)
+        Journal(path := tmp_path / "saved.journal").replace(content.pack(after=0))
+        saved = SavedRecords(bodies=bodies, cluster_id=cluster_id, saved_ms=saved_ms)
+        return read_journal(str(path), saved, datacenter="dc1")
+
+    return compare
+
+
+@pytest.mark.parametrize(
+    ("written_ms", "options", "is_current"),
+    [
+        ({"a": SAVED_MS - 1, "b": SAVED_MS - 1}, {}, True),
+        ({"a": SAVED_MS - 1, "b": SAVED_MS - 1}, {"ids": ("recovered", "old")}, True),
+        ({"a": SAVED_MS - 1, "b": SAVED_MS - 1}, {"saved_ms": None}, True),
+        ({"a": SAVED_MS - 1, "c": SAVED_MS + 1}, {}, True),
+        ({"a": SAVED_MS - 1, "c": SAVED_MS}, {}, False),
+        ({}, {}, False),
+        ({"a": SAVED_MS + 1}, {"saved_ms": None}, False),
+        ({"a": SAVED_MS + 1, "b": SAVED_MS + 1}, {"ids": ()}, False),
+        ({"a": SAVED_MS + 1, "b": SAVED_MS + 1}, {"cluster_id": ""}, False),
+    ],
+)
+def test_journal_of_the_same_cluster_is_current_with_all_records_or_a_later_write(
+    compare, written_ms, options, is_current
+):
+    journal = compare(written_ms, {node("a"): BODY, node("b"): BODY}, **options)
+    assert (journal.is_current, journal.has_records) == (is_current, bool(written_ms))
+
+
+def test_journal_of_another_cluster_is_refused(compare):
+    with pytest.raises(UnusableFileError, match="another cluster"):
+        compare({"a": SAVED_MS + 1}, {}, ids=("other",))
+
+
+def test_records_that_only_the_snapshot_has_are_named_with_their_type(compare):
+    keys = [node("known"), node("gone"), RecordKey("", Kind.ROUTING, "web")]
+    for name in "known", "gone":
+        keys += [RecordKey(name, Kind.SERVICE, "db"), RecordKey(name, Kind.CHECK, "ping")]
+    bodies = dict.fromkeys(keys, BODY)
+    for query_id, name in ("1", "nearest"), ("2", ""):
+        bodies[RecordKey("", Kind.QUERY, query_id)] = QueryRecord(
+            id=query_id, name=name, claim=0, service="db"
+        )
+    assert compare({"known": SAVED_MS}, bodies).lacks == [
+        "check ping on known",
+        "node gone",
+        "prepared query 2",
+        "prepared query nearest",
+        "routing policy web",
+        "service db on known",
+    ]
+
+
+@pytest.mark.parametrize("is_for_another_user", [False, True])
+def test_installed_journal_belongs_to_the_agent_and_has_no_old_checksum(
+    tmp_path, monkeypatch, is_for_another_user
+):
+    if is_for_another_user and os.geteuid() != 0:
+        pytest.skip("needs root")
+    monkeypatch.setattr(Host, "agent_user", (1234, 1234) if is_for_another_user else None)
+    (tmp_path / "external.checksum").write_text("1")
+    Host(tmp_path / "etc", tmp_path).replace_journal(b"records\n")
+    (path,) = tmp_path.iterdir()
+    assert (path.name, path.read_bytes()) == ("external.journal", b"records\n")
+    owner = 1234 if is_for_another_user else os.geteuid()
+    assert (path.stat().st_uid, path.stat().st_mode & 0o777) == (owner, 0o600)
