@@ -66,8 +66,9 @@ def add_datacenter(site: Site) -> Host:
     return host
 
 
-def copy_backup(site: Site, *, to: Host) -> None:
-    for name in "backup.snap", "svcmesh-etc.tar":
+def copy_backup(site: Site, *names: str, to: Host) -> None:
+    """Create the files with the manual's commands, and copy them to /root on another host."""
+    for name in names:
         site.admin(f"cd /root; {block('backup-recovery.md', name)}")
         shutil.copy(file_on(site.s1, f"/root/{name}"), file_on(to, "/root"))
 
@@ -99,6 +100,7 @@ def restore_and_connect(site: Site, new: Host, *, lost: list[Host], remote: Host
     shutil.copy(journal, file_on(new, "/root/saved.journal"))
     output = new.machine.shell(f"cd /root; {block(PAGE, 'init -restore')}")
     print(f"\n{output}")  # noqa: T201 -- what `pytest -s` shows
+    assert "Installing saved.journal" in output
 
     join, join_wan = block(PAGE, "join -wan").splitlines()
     repeat(site, client, join.replace("NEW_SERVER", new.address))

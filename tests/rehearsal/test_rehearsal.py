@@ -5,6 +5,7 @@ directories in pytest's temporary directory.
 """
 
 import re
+import shutil
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -175,16 +176,17 @@ def test_backups_and_trial_restore(site: Site) -> None:
             write(server, "/etc/default/svcmesh-snapshot", f"CONSUL_HTTP_TOKEN={site.token}", "600")
         enable = quoted("backup-recovery.md", "systemctl enable --now svcmesh-snapshot")
         site.s1.machine.shell(enable)
-        backups = Path(f"/proc/{site.s1.machine.init_pid}/root/var/backups/svcmesh")
+        backups = recovery.file_on(site.s1, "/var/backups/svcmesh")
         wait_until(lambda: any(backups.glob("*.snap")), what="a backup", within_s=WITHIN_S)
         spare = site.boot("spare", is_connected=False)
         site.install(spare)
-        copy = Path(f"/proc/{spare.machine.init_pid}/root/backup.snap")
-        copy.write_bytes(next(backups.glob("*.snap")).read_bytes())
+        shutil.copy(next(backups.glob("*.snap")), recovery.file_on(spare, "/root/backup.snap"))
+        recovery.copy_backup(site, "svcmesh-etc.tar", to=spare)
         script = block("backup-recovery.md", "PRODUCTION_TOKEN").replace("KEY", "rehearsal")
-        assert spare.machine.shell(script.replace("PRODUCTION_TOKEN", site.token)).endswith(
-            "saved\n"
-        )
+        script = script.replace("PRODUCTION_TOKEN", site.token)
+        assert spare.machine.shell(f"cd /root; {script}").endswith("saved\n")
+        checksums = block("backup-recovery.md", "sha256sum")
+        assert spare.machine.shell(checksums) == site.servers[-1].machine.shell(checksums)
         spare.machine.shell("systemctl stop svcmesh")
 
 
@@ -291,7 +293,7 @@ def test_recovery_from_the_loss_of_all_servers(site: Site) -> None:
     site.admin("svcmesh kv put disaster survived; svcmesh routing set -target=gone.db data")
     new = site.boot("r1")
     site.install(new)
-    recovery.copy_backup(site, to=new)
+    recovery.copy_backup(site, "backup.snap", "svcmesh-etc.tar", to=new)
     site.admin("svcmesh routing set -target=db data")
 
     local, remote = ("db.service", "data.service"), "api.service.dc2"
