@@ -1,5 +1,6 @@
 """The client's transport: TLS, Unix sockets and ACL tokens."""
 
+import asyncio
 import ssl
 from dataclasses import replace
 from pathlib import Path
@@ -11,6 +12,7 @@ import pytest
 from svcmesh.client import AgentUnreachableError, AsyncClient, RequestRefusedError, TlsFiles
 from svcmesh.client.transport import Transport
 from svcmesh.net.api_connection import parse_address, resolve_api_connection
+from tests.patience import DEADLINE_S, until
 from tests.svcmesh.client.fakes import EAGER, FakeAgent
 from tests.svcmesh.net.http.test_listeners import make_certificate
 
@@ -113,6 +115,55 @@ async def test_request_denied_with_rotated_token_is_retried_with_new_token() -> 
             await client.services()
     assert agent.tokens == ["old", "new", "new"]
     await agent.stop()
+
+
+@pytest.mark.parametrize("is_rotated", [False, True])
+async def test_blocking_query_is_read_again_only_if_its_token_was_rotated(tmp_path, is_rotated):
+    agent, file = FakeAgent(), tmp_path / "token"
+    await agent.start()
+    file.write_text("old")
+    transport = Transport(resolve_api_connection(agent.address, token_file=str(file), environ={}))
+    query = [("tag", "a"), ("index", str(agent.index)), ("wait", "600s")]
+    reading = asyncio.create_task(
+        transport.get("/v1/health/service/web", query, timeout_s=DEADLINE_S)
+    )
+    await until(lambda: agent.requests)
+    file.write_text("new" if is_rotated else "old")
+    agent.put("web-1")
+    assert len((await reading).value) == 1
+    repeated = list(zip(agent.requests, agent.tokens, strict=True))[1:]
+    assert repeated == [("GET /v1/health/service/web?tag=a", "new")] * is_rotated
+    await transport.close()
+    await agent.stop()
+
+
+@pytest.mark.parametrize(("method", "query"), [("PUT", [("index", "1")]), ("GET", [])])
+async def test_successful_request_that_does_not_block_is_not_repeated(method, query):
+    agent = FakeAgent()
+    await agent.start()
+    agent.write("k")
+    file = SimpleNamespace(read=lambda: "new" if agent.tokens else "old")
+    transport = Transport(replace(parse_address(agent.address), token_file=file))
+    assert await transport.send(method, "/v1/kv/k", query, timeout_s=DEADLINE_S)
+    assert agent.tokens == ["old"]
+    await transport.close()
+    await agent.stop()
+
+
+async def test_error_for_an_absent_agent_says_where_and_what_to_do(tmp_path):
+    agent = FakeAgent()
+    await agent.start()
+    await agent.stop()
+    places = {
+        agent.address: agent.address.replace(":", " port ") + " (connection refused)",
+        f"unix://{tmp_path}/api.sock": f"{tmp_path}/api.sock (no such file or directory)",
+    }
+    for address, place in places.items():
+        async with AsyncClient(address) as client:
+            with pytest.raises(AgentUnreachableError) as caught:
+                await client.kv.put("k", "v")
+        advice = "start the agent, or correct the address"
+        assert str(caught.value).endswith(f"no agent is listening at {place}: {advice}")
 
 
 async def test_rotated_certificates_are_used_without_restart(tmp_path: Path) -> None:
