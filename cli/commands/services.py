@@ -2,7 +2,6 @@
 
 import os
 import re
-import sys
 from pathlib import Path
 from typing import Final
 
@@ -189,12 +188,12 @@ def _deregister(client: Client, service_id: str, failure: str, *, is_listed: boo
             f"/v1/agent/service/deregister/{escaped}",
             [("failed", failure)] if failure else [],
         )
-    # Scripts rely on Consul's standard output and exit code, even if the ID is unknown.
-    if not (is_missing and sys.stdout.isatty()):
-        echo_lines(f"Deregistered service: {service_id}")
     if is_missing:
+        # This is not an error, because scripts rely on Consul's exit status for an unknown ID.
         text = f'Nothing was deregistered: this agent has no service with the ID "{service_id}".'
         echo(f"{text}{instance_hint(client, service_id, '-id')}", err=True)
+    else:
+        echo_lines(f"Deregistered service: {service_id}")
 
 
 def _matching_ids(client: Client, expression: str) -> list[str]:

@@ -99,7 +99,7 @@ def test_deregistering_an_unknown_id_says_so_and_suggests_instances(
     api.answer("/v1/agent/why/service/web", {"AskedOf": queried, "Instances": [instance]})
     api.answer("/v1/agent/service/deregister/web", "")
     result = run("services", "deregister", "-id=web")
-    assert (result.status, result.out) == (0, "Deregistered service: web\n")
+    assert (result.status, result.out) == (0, "")
     assert result.err.startswith("Nothing was deregistered")
     assert result.err.endswith(f"Did you mean: {hint}\n")
 
@@ -292,11 +292,3 @@ def test_check_outside_a_service_is_not_dropped_silently(
     result = run("services", "register", str(file))
     assert (result.status, result.out) == (0, "Registered service: web\n")
     assert 'check "up" is ignored' in result.err
-
-
-def test_unknown_id_is_not_reported_as_deregistered_on_a_terminal(run, api, monkeypatch):
-    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
-    api.answer("/v1/agent/service/deregister/web", "")
-    result = run("services", "deregister", "-id=web")
-    assert (result.status, result.out) == (0, "")
-    assert result.err.startswith("Nothing was deregistered")
