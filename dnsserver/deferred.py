@@ -1,12 +1,20 @@
-"""Completes responses that must wait, for example for a recursor or a remote datacenter."""
+"""Completes responses that must wait, for example for a recursor or a remote datacenter.
+
+It also turns an exception into SERVFAIL, so that a faulty directory fails only the affected query.
+"""
 
 import asyncio
 import time
 from collections.abc import Coroutine
+from math import inf
+from typing import Final
 
 from dnsserver.query import decode_query_untrusted
 from dnsserver.recursion import Recursors
 from dnsserver.responder import Forward, LookUp, Pending, Resolve, Responder
+
+REPORT_INTERVAL_S: Final = 1.0
+"""At most one exception is reported in this time, because clients retry at once after SERVFAIL."""
 
 
 class DeferredResolver:
@@ -15,6 +23,7 @@ class DeferredResolver:
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_giving_up = False
+        self._reported_at = -inf
 
     def configure(self, responder: Responder, recursors: Recursors) -> None:
         """Set the responder and recursors, also for pending queries. Call before `finish`."""
@@ -31,12 +40,31 @@ class DeferredResolver:
         """Wait for the data that a pending query needs, and return the encoded response."""
         try:
             return await self._complete(pending)
-        except asyncio.CancelledError:
-            if not self._is_giving_up:
+        except asyncio.CancelledError as error:
+            task = asyncio.current_task()
+            if task is not None and not task.cancelling():
+                # The directory has awaited something that was canceled. The client still waits.
+                self._report(error)
+            elif not self._is_giving_up:
                 raise
+        except Exception as error:
+            self._report(error)
         return self._responder.fail(
             decode_query_untrusted(pending.packet) if isinstance(pending, LookUp) else pending.query
         )
+
+    def fail(self, packet: bytes, error: Exception) -> bytes:
+        """Report the exception that the query in `packet` has caused, and return SERVFAIL."""
+        self._report(error)
+        return self._responder.fail(decode_query_untrusted(packet))
+
+    def _report(self, error: BaseException) -> None:
+        """Pass `error` to the event loop's exception handler, unless one was passed recently."""
+        loop = asyncio.get_running_loop()
+        if loop.time() - self._reported_at >= REPORT_INTERVAL_S:
+            self._reported_at = loop.time()
+            message = "Exception in a DNS lookup; responding with SERVFAIL"
+            loop.call_exception_handler({"message": message, "exception": error})
 
     async def _complete(self, pending: Pending) -> bytes:
         outcome: bytes | Pending = pending

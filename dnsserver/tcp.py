@@ -246,7 +246,10 @@ class TcpConnection(asyncio.BufferedProtocol):
 
     def _respond(self, packet: bytes, now_utc: float) -> bytes | None:
         """Return the response to a message, or None if it is dropped or deferred."""
-        response = self._listener.responder.respond_tcp(packet, now_utc, self._client)
+        try:
+            response = self._listener.responder.respond_tcp(packet, now_utc, self._client)
+        except Exception as error:
+            response = self._listener.deferred.fail(packet, error)
         if response is None or isinstance(response, bytes):
             if query_log.is_enabled():
                 query_log.log_query(packet, response, self._client, "tcp")

@@ -97,7 +97,10 @@ class UdpListener:
             except OSError:
                 self._counters.dropped["udp_receive"] += 1
                 break
-            response = respond(packet, now_utc, host)
+            try:
+                response = respond(packet, now_utc, host)
+            except Exception as error:
+                response = self._deferred.fail(packet, error)
             if is_logged and (response is None or isinstance(response, bytes)):
                 query_log.log_query(packet, response, host, "udp")
             if isinstance(response, bytes):
