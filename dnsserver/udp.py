@@ -63,7 +63,8 @@ class UdpListener:
 
     def stop_reading(self) -> None:
         """Leave further queries in the socket. Deferred responses are still sent."""
-        asyncio.get_running_loop().remove_reader(self._sock)
+        if self._sock.fileno() >= 0:
+            asyncio.get_running_loop().remove_reader(self._sock)
 
     def close(self) -> None:
         self.stop_reading()

@@ -405,3 +405,20 @@ def test_connection_accepted_during_close_is_not_leaked(
     asyncio.run(main())
     gc.collect()
     assert not recwarn.list
+
+
+@pytest.mark.parametrize("is_canceled", [False, True])
+@pytest.mark.parametrize("steps", range(1, 9))
+async def test_server_restarts_after_a_close_that_follows_an_unfinished_one(steps, is_canceled):
+    async with DnsServer(web_directory(), DnsConfig()) as server:
+        await server.start([LOOPBACK])
+        first = asyncio.create_task(server.close())
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        if is_canceled:
+            first.cancel()
+        await server.close()
+        await server.start([LOOPBACK])
+        await asyncio.wait([first])
+        [(response, _)] = await ask_udp(server.addresses[0], WEB)
+    assert decode(response).rcode == "NOERROR"
