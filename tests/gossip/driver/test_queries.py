@@ -56,6 +56,26 @@ async def test_user_event_reaches_all_members() -> None:
         assert b.of(UserEventReceived) == expected
 
 
+@pytest.mark.parametrize("payload", ["vé", bytearray("vé".encode()), memoryview("vé".encode())])
+async def test_user_event_payload_is_delivered_once_as_bytes(payload) -> None:
+    async with started("a") as a, started("b") as b:
+        await join_all(a, b)
+        a.gossip.user_event("deploy", payload)
+        await until(lambda: b.of(UserEventReceived))
+        await b.gossip.join([a.where], replay=True)
+        payloads = [event.payload for one in (a, b) for event in one.of(UserEventReceived)]
+        assert list(map(repr, payloads)) == [repr("vé".encode())] * 2
+
+
+@pytest.mark.parametrize("payload", [{"version": 2}, [1], 2, None])
+async def test_user_event_with_another_payload_type_is_rejected_without_effect(payload) -> None:
+    async with started("a") as a:
+        clocks = a.gossip.clocks
+        with pytest.raises(TypeError, match="bytes-like"):
+            a.gossip.user_event("deploy", payload)
+        assert (a.of(UserEventReceived), a.gossip.clocks) == ([], clocks)
+
+
 async def test_only_matching_members_respond_to_a_query() -> None:
     async with (
         started("a", host="127.0.0.1", keys=[OLD]) as a,
