@@ -45,11 +45,12 @@ class SummaryRuntime:
         """Update the summary peers from the WAN pool's members, except the `excluded` names."""
         self.summaries.ignored_senders = excluded
         present = [one for one in members if one.status is not MemberStatus.LEFT]
+        # A member that is leaving can become alive again without an event.
         alive = [
             Peer(one.name, one.tags["dc"], one.tags["id"])
             for one in present
-            if one.status is MemberStatus.ALIVE and {"svcmesh", "dc", "id"} <= one.tags.keys()
-            if one.name not in excluded
+            if one.status in (MemberStatus.ALIVE, MemberStatus.LEAVING)
+            if {"svcmesh", "dc", "id"} <= one.tags.keys() and one.name not in excluded
         ]
         datacenters = {one.tags.get("dc", "") for one in present}
         self.summaries.set_peers(alive, datacenters - {""}, now=self._loop.time())

@@ -7,6 +7,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
+from gossip import MemberStatus
 from svcmesh.cluster.wan import summary_loop
 from svcmesh.cluster.wan.summaries.codec import Changes, Hello, decode_untrusted, encode
 from svcmesh.cluster.wan.summaries.machine import Peer
@@ -45,6 +46,13 @@ async def test_summary_goes_only_to_live_svcmesh_servers_that_hold_their_datacen
     publisher.runtime.receive(encode(Hello(1), "rival"))
     await asyncio.sleep(2)
     assert publisher.sent == [("x.dc2", Changes), ("x.dc2", Hello), ("x.dc2", Hello)]
+
+
+@virtual_time
+async def test_summary_goes_to_a_leaving_server_because_it_can_return_without_an_event():
+    publisher = Server(replace(REMOTE, status=MemberStatus.LEAVING))
+    await asyncio.sleep(2)
+    assert ("x.dc2", Changes) in publisher.sent
 
 
 @virtual_time
