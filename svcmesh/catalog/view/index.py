@@ -57,6 +57,9 @@ _SERVICE_INDEXES: Final[Mapping[Part, Callable[[ServiceGroup], int]]] = {
 RowsListener = Callable[[Iterable[ServiceRow], Iterable[str]], None]
 """Called after a change with the affected instances (added, removed, modified, or with changed
 checks) and the lowercase names of the affected nodes.
+
+The node of a removed instance may already have an empty `name` and `key`. Identify an instance by
+its row, or rebuild each affected node from the view.
 """
 
 
