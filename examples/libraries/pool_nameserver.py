@@ -14,7 +14,8 @@ async def main(name: str, dns_port: str, *peers: str) -> None:
     def publish(event: Event) -> None:
         if isinstance(event, MemberEvent):
             label = event.member.name.replace(".", "-")  # A node name is one DNS label.
-            if event.member.status is MemberStatus.ALIVE:
+            # A member that is leaving can become alive again without an event.
+            if event.member.status in (MemberStatus.ALIVE, MemberStatus.LEAVING):
                 directory.add_node(label, event.member.address.host)
             else:
                 directory.remove_node(label)
