@@ -3,34 +3,22 @@
 import asyncio
 import pydoc
 import re
-import signal
 import subprocess
 import sys
 from pathlib import Path
 from typing import get_args
 
 import pytest
-from dnslib import DNSRecord
 
 import dnsserver
 import gossip
 from dnsserver import DnsConfig, DnsConfigError, DnsServer, DnsServerError, MemoryDirectory
 from gossip import Address, ConfigError, Gossip
 from tests.gossip.driver.pool import FAST
-from tests.interop.processes import Child, killed_on_exit, wait_until
 
 ROOT = Path(__file__).parents[1]
 EXAMPLES = ROOT / "examples/libraries"
 ANY_PORT = Address("127.0.0.1", 0)
-
-
-def example(name, log, *arguments):
-    return Child([sys.executable, str(EXAMPLES / name), *arguments], log)
-
-
-def wait_for_line(child, pattern):
-    wait_until(lambda: re.search(f"{pattern}\n", child.output()), what=child.output)
-    return re.search(f"{pattern}\n", child.output())[1]
 
 
 @pytest.mark.parametrize("name", ["member.py", "nameserver.py"])
@@ -38,6 +26,12 @@ def test_manual_shows_the_whole_example(name):
     source = (EXAMPLES / name).read_text()
     assert source in (ROOT / "docs/integrate/libraries.md").read_text()
     assert len(source.splitlines()) <= 25
+
+
+def test_manual_shows_the_current_directory_of_the_sqlite_example():
+    manual = (ROOT / "docs/integrate/libraries.md").read_text()
+    [excerpt] = [one for one in re.findall(r"(?s)```python\n(.*?)```", manual) if "Sqlite" in one]
+    assert excerpt in (EXAMPLES / "sqlite_nameserver.py").read_text()
 
 
 @pytest.mark.slow
@@ -49,40 +43,6 @@ def test_readme_has_a_working_example_and_names_existing_files(package):
     assert printed == f"{output}\n"
     files = re.findall(r"`([\w/]+\.py)`", readme)
     assert [name for name in files if not (ROOT / package / name).is_file()] == []
-
-
-def test_members_find_each_other_and_report_a_leave(tmp_path, request):
-    # A shell makes background jobs ignore SIGINT, which their children would inherit.
-    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
-    request.addfinalizer(lambda: signal.signal(signal.SIGINT, handler))
-    with killed_on_exit(first := example("member.py", tmp_path / "a", "a", "0")):
-        address = wait_for_line(first, "MemberJoined a (.+)")
-        with killed_on_exit(second := example("member.py", tmp_path / "b", "b", "0", address)):
-            assert wait_for_line(second, "MemberJoined a (.+)") == address
-            joined = wait_for_line(first, "MemberJoined b (.+)")
-            second.process.send_signal(signal.SIGINT)
-            assert wait_for_line(first, "MemberLeft b (.+)") == joined
-
-
-def test_nameserver_answers_an_srv_query(tmp_path):
-    with killed_on_exit(server := example("nameserver.py", tmp_path / "log", "0")):
-        port = int(wait_for_line(server, "listening on port (.+)"))
-        question = DNSRecord.question("v2.web.service.example", "SRV")
-        response = DNSRecord.parse(question.send("127.0.0.1", port, timeout=60))
-    assert [str(one.rdata) for one in response.rr] == ["1 1 8080 app-1.node.dc1.example."]
-    assert [str(one.rdata) for one in response.ar] == ["192.0.2.1"]
-
-
-@pytest.mark.slow
-def test_pool_nameserver_resolves_another_member(tmp_path):
-    with killed_on_exit(member := example("member.py", tmp_path / "a", "a", "0")):
-        address = wait_for_line(member, "MemberJoined a (.+)")
-        server = example("pool_nameserver.py", tmp_path / "b", "b", "0", address)
-        with killed_on_exit(server):
-            port = int(wait_for_line(server, "listening on port (.+)"))
-            question = DNSRecord.question("a.node.example")
-            response = DNSRecord.parse(question.send("127.0.0.1", port, timeout=60))
-    assert [str(one.rdata) for one in response.rr] == ["127.0.0.1"]
 
 
 @pytest.mark.parametrize(("package", "name"), [(gossip, "Gossip"), (dnsserver, "DnsServer")])

@@ -187,7 +187,7 @@ class NameVoteFinished:
     """The result of the pool's vote after another member claimed the local member's name."""
 
     is_ours: bool
-    """Whether the local member keeps the name. If False, it must shut down."""
+    """Whether the local member keeps the name. If False, the application should close it."""
     matching: int
     answers: int
 
