@@ -148,6 +148,11 @@ class KeySpace:
                 return counted.index
 
     def _count(self, prefix: str, counted: PrefixIndex) -> Steps[None]:
+        # Check for hidden keys first. While the scan is paused, `clean_up` can turn them into
+        # tombstones at places that the scan has passed. A later delete updates `counted` itself.
+        if self._has_dropped(prefix):
+            assert self._dropped is not None
+            counted.index = max(counted.index, self._dropped.index)
         ahead: Span | None = below(prefix)
         while ahead is not None:
             keys = list(islice(self._entries.keys(ahead), KEYS_PER_STEP))
@@ -161,9 +166,6 @@ class KeySpace:
             counted.index = max([counted.index, *(self._deleted[key] for key in keys)])
             ahead = Span(after(keys[-1]), ahead.end) if len(keys) == KEYS_PER_STEP else None
             yield
-        if self._has_dropped(prefix):
-            assert self._dropped is not None
-            counted.index = max(counted.index, self._dropped.index)
 
     def held_by(self, session: str) -> Steps[list[str]]:
         """Return the keys that a session has locked, sorted.

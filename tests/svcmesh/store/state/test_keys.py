@@ -83,6 +83,28 @@ def test_prefix_index_includes_deletions() -> None:
     assert run_to_completion(keys.find_prefix_index("none")) == keys.key_index("a/2") == 9
 
 
+@pytest.mark.parametrize("steps", range(3))
+@pytest.mark.parametrize(("prefix", "is_deleted"), [("tree/a/", True), ("other/", False)])
+def test_large_delete_is_noticed_whenever_its_clean_up_runs(
+    prefix: str, is_deleted: bool, steps: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(keys_module, "DROPPED_MIN", 2)
+    monkeypatch.setattr(keys_module, "HISTORY_CHANGES_MAX", 2)
+    keys = filled("other/1", "tree/a/1", "tree/b/1", "tree/b/2")
+    keys.begin()
+    run_to_completion(keys.drop_below("tree/", index=5))
+    keys.commit()
+    search = keys.find_changes(4, prefix, is_exact=False)
+    for _ in range(steps):
+        next(search)
+    keys.clean_up()
+    if is_deleted:
+        with pytest.raises(CompactedError):
+            run_to_completion(search)
+    else:
+        assert run_to_completion(search) == []
+
+
 def test_past_revisions_can_be_read() -> None:
     keys = KeySpace()
     put(keys, "a", 1, b"one")
