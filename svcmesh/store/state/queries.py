@@ -115,15 +115,19 @@ def _revisions(store: StoreState, query: reads.KvRevisions) -> Found[list[reads.
 def _changes(
     store: StoreState, query: reads.KvChanges
 ) -> Steps[Found[tuple[int, Sequence[reads.Change] | None]]]:
-    after = query.index
+    # A restore can replace `store.keys` between two steps.
+    after, keys = query.index, store.keys
     if not after:
-        return Found(store.keys.index, (store.keys.history_floor, []))
+        return Found(keys.index, (keys.history_floor, []))
     try:
-        found = yield from store.keys.find_changes(after, query.key, is_exact=query.is_exact)
+        found = yield from keys.find_changes(after, query.key, is_exact=query.is_exact)
     except CompactedError as error:
         # The index must exceed `after`, or a blocking query would keep blocking.
         return Found(max(store.index, after + 1), (error.floor, None))
-    return Found(found[-1][0] if found else min(after, store.index), (0, found))
+    if found:
+        return Found(found[-1][0], (0, found))
+    # Advance the client's index, or changes to other keys would push it out of the history.
+    return Found(max(min(after, store.index), keys.index), (0, []))
 
 
 def _read_transaction(

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from svcmesh.acl.authorizer import (
     AccessLevel,
@@ -61,6 +61,13 @@ class Query(StoreRequest[Result], frozen=True):
         They wake a blocking query, and stop later queries from sharing an unfinished result.
         """
         return ()
+
+    def advanced(self, found: Found[Result]) -> Self | None:
+        """Return the query to wait with, if the result `found` has a later index but no changes.
+
+        A blocking query then continues from that index, instead of returning `found`.
+        """
+        return None
 
     @classmethod
     def run_by(
@@ -215,12 +222,20 @@ Change = tuple[int, str, Row | None]
 
 
 class KvChanges(_HistoryQuery[Change], frozen=True):
-    """Lists the changes after `index`, or none if `index` is 0."""
+    """Lists the changes after `index`, or none if `index` is 0.
+
+    An empty result has the index up to which the keys are unchanged.
+    """
 
     KIND = "kv.changes"
 
     def key_of(self, row: Change) -> str:
         return row[1]
+
+    def advanced(self, found: Found[tuple[int, Sequence[Change] | None]]) -> Self | None:
+        _, changes = found.value
+        is_advanced = changes == [] and found.index > self.index
+        return structs.replace(self, index=found.index) if is_advanced else None
 
 
 KeyRevision = tuple[int, Row | None, int, str]

@@ -125,6 +125,19 @@ async def test_changes_are_followed_without_a_gap(client: Client, agent: FakeAge
     assert (waited.json, waited.index) == ([], answer.index)
 
 
+async def test_follower_starts_from_the_index_of_changes_even_if_its_prefix_is_older(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(keys, "HISTORY_CHANGES_MAX", 1)
+    for key in ("a/1", "b", "b"):
+        await client.put(f"/v1/kv/{key}", data=b"x")
+    start = (await client.get("/v1/kv/a/?recurse&changes")).index
+    await client.put("/v1/kv/a/2", data=b"x")
+    state = await client.get(f"/v1/kv/a/?recurse&revision={start}")
+    changes = await client.get(f"/v1/kv/a/?recurse&changes&index={start}")
+    assert [[row["Key"] for row in one.json] for one in (state, changes)] == [["a/1"], ["a/2"]]
+
+
 async def test_compacted_history_returns_410(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
