@@ -13,11 +13,11 @@ import pytest
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from svcmesh.mesh.certificates import make_authority, make_key
-from svcmesh.mesh.leaf_certs import LeafCertManager
+from svcmesh.mesh.certificates import make_authority, make_key, with_root, without_former
+from svcmesh.mesh.leaf_certs import CHECK_INTERVAL_S, RETRY_S, LeafCertManager
 from svcmesh.mesh.records import SETTINGS, Leaf
 from svcmesh.mesh.signing import OwnServers
-from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.net.rpc.token_context import TOKEN
 from tests.builders import new_mesh_endpoint
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
@@ -63,6 +63,16 @@ class Host:
         while self.now < ends_at:
             self.now += HOUR_S / 4
             await self.leaves._renew_due(self.now)
+
+    async def rotate_root(self, *, distrusts_old: bool) -> None:
+        rotated = with_root(
+            self._store.table.authority, "", "", leaf_life_s=72 * HOUR_S, now_utc=self.now
+        )
+        await self._store.change([without_former(rotated) if distrusts_old else rotated])
+
+    async def check_after(self, seconds: float) -> None:
+        self.now += seconds
+        await self.leaves._renew_due(self.now)
 
     @property
     def serial(self) -> int | None:
@@ -125,6 +135,36 @@ async def test_certificate_is_dropped_when_its_token_is_revoked(host: Host) -> N
     assert host.serial is None
     host.restart()
     assert host.leaves.get("web") is None
+
+
+@pytest.mark.parametrize(
+    ("distrusts_old", "problem", "is_retried_at_once"),
+    [
+        (True, SvcmeshError("no server answers"), True),
+        (True, RpcError(ErrorCode.BUSY, "too many requests"), False),
+        (False, SvcmeshError("no server answers"), False),
+    ],
+)
+async def test_failed_renewal_is_retried_at_the_next_check_only_for_a_distrusted_root(
+    host: Host, distrusts_old: bool, problem: SvcmeshError, is_retried_at_once: bool
+) -> None:
+    first = await host.leaves.find("web", "")
+    await host.rotate_root(distrusts_old=distrusts_old)
+    host.problem = problem
+    await host.check_after(CHECK_INTERVAL_S)
+    host.problem = None
+    await host.check_after(CHECK_INTERVAL_S)
+    assert (host.serial != first.index) is is_retried_at_once
+    await host.check_after(RETRY_S)
+    assert host.serial not in (None, first.index)
+
+
+async def test_distrusted_certificate_is_dropped_when_its_token_is_revoked(host: Host) -> None:
+    await host.leaves.find("web", "secret")
+    await host.rotate_root(distrusts_old=True)
+    host.problem = RpcError(ErrorCode.REFUSED, "ACL not found")
+    await host.check_after(CHECK_INTERVAL_S)
+    assert host.serial is None
 
 
 async def test_migrated_ca_signs_even_if_connect_is_disabled() -> None:
