@@ -129,7 +129,9 @@ def test_lost_lock_kills_the_child_and_its_descendants(
     agent.do(end)
     _, err = command.communicate(timeout=DEADLINE_S)
     assert command.returncode == 1
-    assert err.endswith("Lock lost\n")
+    *_, reason, last = err.splitlines()
+    assert reason.startswith(f"Error holding {HELD}: the session ")
+    assert last == "Lock lost"
     pid = int((tmp_path / "pid").read_text())
     # The process has been reparented, so it may linger as a zombie.
     wait_until(lambda: not is_running(pid), what="the child is gone")
