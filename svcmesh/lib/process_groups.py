@@ -58,6 +58,20 @@ def kill_session(leader: int) -> None:
         found += children.pop(process.pid, ())
 
 
+def descendant_groups(leader: int) -> set[int]:
+    """Return the process groups that descendants of the group `leader` have created in its session.
+
+    `leader` must also lead the session. Daemons are omitted, because they have their own session,
+    or their parent has exited. The result is empty on systems other than Linux.
+    """
+    processes = filter(None, map(_read_process, _pids()))
+    session = [process for process in processes if process.session == leader]
+    family = {process.pid for process in session if process.group == leader}
+    while children := {process.pid for process in session if process.parent in family} - family:
+        family |= children
+    return {process.group for process in session if process.pid in family} - {leader}
+
+
 def _send(target: int, number: int) -> bool:
     """Send a signal. Return False if `target` has no processes."""
     try:

@@ -182,6 +182,62 @@ def test_job_under_a_shell_finishes_its_cleanup(agent: AgentThread, tmp_path: Pa
 
 
 @pytest.mark.slow
+def test_job_under_timeout_finishes_its_cleanup_before_the_lock_is_released(
+    agent: AgentThread, tmp_path: Path
+) -> None:
+    # `timeout` passes the signal on, so the job ignores a second one.
+    (tmp_path / "job").write_text(
+        """trap 'trap "" TERM; sleep 0.2; : >done; exit' TERM
+        : >started; while :; do sleep 0.05; done"""
+    )
+    command = started("lk/test", f"cd '{tmp_path}'; timeout 60 sh job >log 2>&1; echo next")
+    wait_until((tmp_path / "started").exists, what="the job runs")
+    command.terminate()
+    assert command.communicate(timeout=DEADLINE_S)[0] == ""
+    assert (tmp_path / "done").exists()
+
+
+@pytest.mark.slow
+def test_group_that_is_created_after_sigterm_is_killed_too(
+    agent: AgentThread, tmp_path: Path
+) -> None:
+    with LivenessPipe(tmp_path / "pipe") as pipe:
+        script = f"""cd '{tmp_path}'; trap 'timeout 100 sleep 100 >pipe 2>&1' TERM
+            : >started; while :; do sleep 0.05; done"""
+        command = started("lk/test", script)
+        wait_until((tmp_path / "started").exists, what="the script runs")
+        command.terminate()
+        wait_until(lambda: pipe.is_held, what="the script runs its next command")
+        command.communicate(timeout=DEADLINE_S)
+        wait_until(lambda: not pipe.is_held, what="that command is gone")
+
+
+SUPERVISOR = """
+import os, signal, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+if worker := os.fork():
+    signal.sigwait([signal.SIGTERM])
+    time.sleep(0.3)
+    print("drained", flush=True)
+    os.kill(worker, signal.SIGTERM)
+    os.wait()
+else:
+    os.setpgrp()
+    print("started", flush=True)
+    signal.sigwait([signal.SIGTERM])
+    print("stopped", flush=True)
+"""
+
+
+@pytest.mark.slow
+def test_supervisor_stops_its_own_workers(agent: AgentThread) -> None:
+    command = started("-shell=false", "lk/test", sys.executable, "-c", SUPERVISOR)
+    assert command.stdout.readline() == "started\n"
+    command.terminate()
+    assert command.communicate(timeout=DEADLINE_S)[0] == "drained\nstopped\n"
+
+
+@pytest.mark.slow
 def test_sighup_under_nohup_leaves_the_child_running(agent: AgentThread) -> None:
     line = ["nohup", sys.executable, "-m", "svcmesh_cli", "lock", "-pass-stdin", "lk/test"]
     with subprocess.Popen(

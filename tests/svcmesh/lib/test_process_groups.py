@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from svcmesh.lib.process_groups import stop_processes
+from svcmesh.lib.process_groups import descendant_groups, stop_processes
 from tests.patience import DEADLINE_S
 
 
@@ -53,3 +53,31 @@ def test_wait_ends_when_the_group_is_empty_or_has_only_zombies(is_reaped):
                 child.wait()
             time.sleep(pause_s)
     assert child.returncode == -signal.SIGTERM
+
+
+JOB = "sh -c 'echo $PPID; read _ <&3'"
+"""Prints its parent's ID, and runs until the test closes its input."""
+
+
+@pytest.mark.parametrize(
+    ("script", "is_found"),
+    [
+        (f"timeout 600 {JOB}; :", True),
+        (f"(timeout 600 {JOB}; :); :", True),
+        (f"( (timeout 600 {JOB}; :) & ); echo; read _", True),
+        (f"{JOB}; :", False),
+        (f"setsid timeout 600 {JOB}; :", False),
+        (f"(timeout 600 {JOB} &); echo; read _", False),
+    ],
+    ids=["child", "grandchild", "child of an orphan", "same group", "own session", "orphan"],
+)
+def test_groups_of_descendants_are_found_but_not_those_of_daemons(script, is_found):
+    with subprocess.Popen(
+        ["sh", "-c", f"exec 3<&0; {script}"],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        start_new_session=True,
+    ) as shell:
+        # A script that creates an orphan also prints an empty line, once the parent has exited.
+        parent = int(b"".join(shell.stdout.readline() for _ in range(1 + script.count("echo;"))))
+        assert descendant_groups(shell.pid) == ({parent} if is_found else set())
