@@ -282,8 +282,8 @@ def set_config(
     certificate. The previous root stays trusted until its last leaf certificate expires.
 
     If a CA key is compromised, pass `-distrust-old` to stop trusting previous roots immediately. A
-    new root is generated unless the file provides one. Connections fail until both sides have new
-    certificates.
+    new root is generated unless the file provides one. New connections fail until both sides have
+    new certificates. Open connections stay open until you restart the sidecars.
     """
     if config_file is None and not distrust_old:
         raise CommandError("One of -config-file or -distrust-old is required")

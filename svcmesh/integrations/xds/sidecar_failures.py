@@ -53,8 +53,8 @@ class SidecarFailures:
         }
         for proxy_id, (reason, _) in self._denied.items():
             found[f"sidecar {proxy_id}"] = (
-                f"receives no intentions or certificates because its token is denied ({reason}). "
-                "Restart it with a valid token"
+                "receives no intentions, certificates or upstream instances because its token is "
+                f"denied ({reason}). Restart it with a valid token"
             )
         return found
 
