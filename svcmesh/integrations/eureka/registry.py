@@ -4,6 +4,11 @@ A client that cannot reach its agent registers with another one. Of two registra
 instance, the one with the later client timestamp takes precedence, regardless of arrival order.
 Reads return only that one, and the agent with the earlier one drops it when it learns of the other.
 A registration on a failed agent yields to any other: see also `orphans.py`.
+
+An agent that is alone declares all its peers failed, although their instances may be healthy. DNS
+then returns an error instead of an empty result, but Eureka clients read all applications at once.
+The instances of these lost peers therefore keep their status, unless another instance of the same
+application is UP.
 """
 
 import asyncio
@@ -258,7 +263,7 @@ class InstanceRegistry:
         version, acl_filter = self.version, ResultFilter(authorizer)
         is_readable = acl_filter.instances
         found: dict[Identity, tuple[ServiceRow, _Entry]] = {}
-        hidden = set[Identity]()
+        hidden, has_lost_peers = set[Identity](), False
         for row, entry in [*self._known.items()]:
             yield
             if not row.node.is_shown:
@@ -266,28 +271,36 @@ class InstanceRegistry:
             if is_readable and not is_readable(row):
                 hidden.add(entry.identity)
                 continue
+            has_lost_peers |= row.node.is_lost
             other = found.get(entry.identity)
             if other is None or _precedes(row, entry, *other):
                 found[entry.identity] = row, entry
         self._forget_old()
-        changes, vacated = [], set[tuple[str, int]]()
+        changes, changed_apps, vacated = [], set[str](), set[tuple[str, int]]()
         for identity, (_, last) in [*self._changed.items()]:
             yield
+            changed_apps.add(identity[0])
             is_gone = identity not in found and identity not in hidden
             if is_gone and acl_filter.service(identity[0].lower()) and acl_filter.node(last.node):
                 changes.append(instance_json(identity[0], last.instance, DOWN, DELETED))
                 vacated.add(_endpoint(last.instance))
+        served_apps = (yield from _apps_with_instance_up(found)) if has_lost_peers else set()
         instances = {}
         for identity in sorted(found):
             yield
-            row, entry = found[identity]
+            app, (row, entry) = identity[0], found[identity]
             if row.node.is_shown:
-                status = catalog_status(row, ignores_agent=self._orphans.is_orphan(identity, row))
-                instances[identity] = instance_json(
-                    identity[0], entry.instance, status, entry.action
-                )
-                # Some clients delete by host and port, so a successor must follow the deletion.
-                if identity in self._changed or _endpoint(entry.instance) in vacated:
+                is_last_resort = row.node.is_lost and app not in served_apps
+                ignores_agent = is_last_resort or self._orphans.is_orphan(identity, row)
+                status = catalog_status(row, ignores_agent=ignores_agent)
+                instances[identity] = instance_json(app, entry.instance, status, entry.action)
+                if (
+                    identity in self._changed
+                    # The status of a lost instance depends on the application's other instances.
+                    or (row.node.is_lost and app in changed_apps)
+                    # Some clients delete by host and port, so a successor must follow the deletion.
+                    or _endpoint(entry.instance) in vacated
+                ):
                     changes.append(instances[identity])
         return Registered(version, instances, changes)
 
@@ -359,6 +372,18 @@ def _entry_of(row: ServiceRow, before: _Entry | None) -> _Entry:
         action = before.action
     identity = row.record.name.upper(), instance.id
     return _Entry(identity, row.node.name, instance, registered is not None, action)
+
+
+def _apps_with_instance_up(
+    found: Mapping[Identity, tuple[ServiceRow, _Entry]],
+) -> Generator[None, None, set[str]]:
+    """Return the applications that have an instance UP on a node whose agent has not failed."""
+    apps = set()
+    for (app, _), (row, _) in found.items():
+        yield
+        if row.node.is_shown and catalog_status(row, ignores_agent=False) == UP:
+            apps.add(app)
+    return apps
 
 
 def _precedes(row: ServiceRow, entry: _Entry, other_row: ServiceRow, other: _Entry) -> bool:
