@@ -36,7 +36,10 @@ def whole_weights(shares: Sequence[float]) -> list[int]:
     5% and 95% are exactly 1 and 19.
     """
     counts = Counter(shares)
-    largest = max(counts, default=1.0)
+    if len(counts) <= 1:
+        # Most services have equal shares, and the search would dominate the cost of rendering.
+        return [1] * len(shares)
+    largest = max(counts)
 
     def scaled(top: int) -> dict[float, int]:
         return {share: max(1, round(top * share / largest)) for share in counts}
