@@ -17,6 +17,7 @@ from svcmesh.client.errors import (
 from svcmesh.client.instances import Json
 from svcmesh.client.transport import FORBIDDEN, JsonResponse, Transport
 from svcmesh.client.watches import KV_PATH, BlockingQuery, WatchConfig
+from svcmesh.integrations.templates.service_list import SERVICES_PATH, ServiceList
 from svcmesh.net.acl_filtering import AclFiltering
 
 logger = logging.getLogger("svcmesh.template")
@@ -81,6 +82,7 @@ class DependencyCache:
         self._key_slots = asyncio.Semaphore(KEY_REQUESTS_MAX)
         self._known: dict[Dependency, Any] = {}
         self._tasks: dict[Dependency, asyncio.Task[None]] = {}
+        self._service_lists: dict[Dependency, ServiceList] = {}
         self._has_warned_of_token = False
         self._has_acls: bool | None = None
         """None if not known. After a failure, the agent may have restarted with other settings."""
@@ -94,6 +96,8 @@ class DependencyCache:
         """
         if dependency not in self._tasks:
             self._tasks[dependency] = asyncio.create_task(self._follow(dependency))
+            if dependency.path == SERVICES_PATH:
+                self._service_lists[dependency] = ServiceList(partial(self._has_synced, dependency))
         return self._known.get(dependency), dependency in self._known
 
     def retain_only(self, needed: Set[Dependency] = frozenset()) -> None:
@@ -101,6 +105,7 @@ class DependencyCache:
         for dependency in self._tasks.keys() - needed:
             self._tasks.pop(dependency).cancel()
             self._known.pop(dependency, None)
+            self._service_lists.pop(dependency, None)
             self.failures.pop(dependency, None)
 
     def refresh(self) -> None:
@@ -115,7 +120,7 @@ class DependencyCache:
             self._transport,
             dependency.path,
             dependency.query,
-            partial(self._complete_value, dependency),
+            lambda response: (self._complete_value(dependency, response), response.is_alone),
             CONFIG,
             call_timeout_s=CALL_S,
             rng=self._rng,
@@ -123,7 +128,10 @@ class DependencyCache:
         )
         while True:
             try:
-                value, _ = await query.ask()
+                (value, is_alone), _ = await query.ask()
+                if service_list := self._service_lists.get(dependency):
+                    previous = self._known.get(dependency)
+                    value = await service_list.complete(value, previous, is_alone=is_alone)
                 is_in_doubt = dependency.is_key_listing and value.filtering is AclFiltering.UNKNOWN
                 if is_in_doubt and not await self._may_have_acls():
                     value = KeyListing(value.entries, AclFiltering.NONE)
@@ -139,6 +147,16 @@ class DependencyCache:
                 continue
             self.failures.pop(dependency, None)
             self._set(dependency, value)
+
+    async def _has_synced(self, dependency: Dependency) -> bool:
+        """Return True if the agent that serves `dependency` confirms a sync since its start."""
+        if "dc" in dict(dependency.query):
+            return False  # Only the local agent can be asked.
+        try:
+            await self._transport.get("/v1/status/ready", timeout_s=CALL_S)
+        except ClientError:
+            return False
+        return True
 
     async def _may_have_acls(self) -> bool:
         """Return False if the agent says that ACLs are disabled, which no response header shows."""

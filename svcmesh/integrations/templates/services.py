@@ -20,6 +20,7 @@ from svcmesh.integrations.templates.dependencies import (
     DependencyReader,
     in_datacenter,
 )
+from svcmesh.integrations.templates.service_list import SERVICES_PATH
 from svcmesh.integrations.templates.service_names import ServiceName, interpretations
 from svcmesh.integrations.templates.weights import WEIGHT_MAX, shares_of, whole_weights
 from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
@@ -104,7 +105,7 @@ class ServiceFunctions:
 
     def services(self, dc: str = "") -> dict[str, list[str]]:
         permission = "service:read and node:read"
-        found = self._reader.read(Dependency("/v1/catalog/services", in_datacenter(dc), permission))
+        found = self._reader.read(Dependency(SERVICES_PATH, in_datacenter(dc), permission))
         return {name: sorted(found[name] or ()) for name in sorted(found or ())}
 
     def nodes(self, dc: str = "") -> list[dict[str, Any]]:
@@ -251,7 +252,7 @@ def safe_name(text: object) -> str:
 
 
 def _service_list(name: ServiceName) -> Dependency:
-    return Dependency("/v1/catalog/services", in_datacenter(name.datacenter), is_optional=True)
+    return Dependency(SERVICES_PATH, in_datacenter(name.datacenter), is_optional=True)
 
 
 def _identity(instance: Instance) -> tuple[str, ...]:

@@ -20,6 +20,7 @@ from svcmesh.integrations.templates.rendering import TemplateError
 from svcmesh.integrations.templates.runner import Job
 from svcmesh.integrations.templates.services import safe_name
 from svcmesh.lib.loop import backoff
+from svcmesh.net.acl_filtering import AclFiltering
 from svcmesh.net.api_connection import ApiConnection
 from tests import virtual
 from tests.builders import new_template_runner
@@ -37,6 +38,8 @@ class Agent(Transport):
         self.is_away = False
         self.is_whole = True
         """Whether the agent's catalog is in sync."""
+        self.is_alone = False
+        self.filtering = AclFiltering.NONE
         self.asked = 0
         self._index = 1
         self._news = asyncio.Event()
@@ -60,7 +63,8 @@ class Agent(Transport):
             if options.get("missing_ok"):
                 return JsonResponse(None, self._index)
             raise RequestRefusedError(404, "")
-        return JsonResponse(self.answers[name], self._index, is_complete=self.is_whole)
+        value = self.answers[name]
+        return JsonResponse(value, self._index, self.is_whole, self.filtering, self.is_alone)
 
 
 def instance(address: str, port: int = 80, service_id: str = "web-1") -> dict[str, Any]:
