@@ -72,3 +72,20 @@ def test_watch_does_not_repeat_its_warning_for_each_result(
     for index in 1, 2, 3:
         api.then("/v1/catalog/nodes", [{"Node": f"n{index}"}], index=index)
     assert run("watch", "-type=nodes", "test $CONSUL_INDEX != 3").err.count("ACLs hid") == 1
+
+
+@pytest.mark.parametrize(
+    ("flags", "path", "count"),
+    [("-type=nodes", "/v1/catalog/nodes", 1), ("-type=key -key=a", "/v1/kv/a", 0)],
+)
+def test_watch_without_a_token_warns_when_a_list_becomes_empty(
+    run: Run, api: StubApi, monkeypatch: pytest.MonkeyPatch, flags: str, path: str, count: int
+) -> None:
+    monkeypatch.setattr("signal.signal", lambda *_: None)
+    monkeypatch.setenv("SHELL", "/bin/sh")
+    api.answer("/v1/agent/self", {})
+    api.headers["X-Consul-Default-ACL-Policy"] = "deny"
+    api.then(path, [{"Node": "n1", "Key": "a"}], index=1)
+    api.then(path, [], index=2, status=404 if "key" in flags else 200)
+    result = run("watch", *flags.split(), "test $CONSUL_INDEX != 2")
+    assert result.err.count("ACLs may have hidden") == count

@@ -206,7 +206,8 @@ class DependencyCache:
             reason = response.filtering.explain(dependency.permission)
             if response.filtering is AclFiltering.REPORTED:
                 raise HiddenResultError(f"{reason}; keeping the previous file")
-            if reason and not self._has_warned_of_token:
+            # Many results can be empty from the start, so they share one warning.
+            if reason and (self._known.get(dependency) or not self._has_warned_of_token):
                 self._has_warned_of_token = True
                 logger.warning("%s is empty: %s", dependency.path, reason)
         return response.value

@@ -22,6 +22,7 @@ class Api:
 
     def __init__(self) -> None:
         self.services, self.index = {"web": []}, 5
+        self.headers: dict[str, str] = {}
         self.changed = asyncio.Condition()
         self.received: asyncio.Queue[tuple[str, Any]] = asyncio.Queue()
 
@@ -29,7 +30,8 @@ class Api:
         known = int(request.query.get("index", 0))
         async with self.changed:
             await self.changed.wait_for(lambda: self.index > known)
-        return web.json_response(self.services, headers={"X-Consul-Index": str(self.index)})
+        headers = {"X-Consul-Index": str(self.index), **self.headers}
+        return web.json_response(self.services, headers=headers)
 
     async def receive(self, request: web.Request) -> web.Response:
         await self.received.put((request.headers["X-Consul-Index"], await request.json()))
@@ -111,6 +113,7 @@ async def watching(api: FlakyApi, watch: str) -> AsyncIterator[Watches]:
     """Run one watch against `api`. PORT in `watch` is replaced with the API's port."""
     app = web.Application()
     app.router.add_get("/v1/catalog/services", api.answer)
+    app.router.add_get("/v1/kv/a", api.answer)
     app.router.add_get("/v1/event/list", api.list_events)
     app.router.add_post("/", api.receive)
     runner = web.AppRunner(app, shutdown_timeout=0.1, handler_cancellation=True)
@@ -140,6 +143,35 @@ async def test_failed_webhook_is_retried_without_a_change(
         api.is_hook_down = False
         assert await api.received.get() == ("5", {"web": []})
         await until(lambda: not watches.failures)
+
+
+DENIES = {"X-Consul-Default-ACL-Policy": "deny"}
+FILTERED = {"X-Consul-Results-Filtered-By-ACLs": "true", **DENIES}
+
+
+@pytest.mark.parametrize(
+    ("watch", "headers", "count"),
+    [
+        ('type = "services" token = "t"', FILTERED, 2),
+        ('type = "services" token = "t"', DENIES, 0),
+        ('type = "services"', DENIES, 2),
+        ('type = "services"', {}, 0),
+        ('type = "key" key = "a"', DENIES, 0),
+    ],
+)
+async def test_each_change_to_a_possibly_hidden_result_is_logged(
+    caplog: pytest.LogCaptureFixture, watch: str, headers: dict[str, str], count: int
+) -> None:
+    api = FlakyApi()
+    api.is_hook_down, api.headers = False, headers
+    result: Any = [{"Key": "a"}] if "key" in watch else {"web": []}
+    api.services = result
+    async with watching(api, f"{watch} {WEBHOOK}"):
+        for services in {}, result, {}:
+            await api.received.get()
+            await api.change(services)
+        await api.received.get()
+    assert caplog.text.count("is empty: ACLs") == count
 
 
 async def test_undelivered_events_are_sent_with_the_next_event(

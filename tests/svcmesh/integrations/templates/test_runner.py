@@ -444,3 +444,17 @@ def test_rendering_waits_for_a_quiet_period_up_to_the_maximum(tmp_path, changes,
         running.cancel()
 
     virtual.run(scene())
+
+
+@virtual.in_virtual_time
+async def test_each_change_to_a_possibly_hidden_result_is_logged(tmp_path, caplog):
+    agent, job = Agent(web=[], db=[]), Job(tmp_path / "in", tmp_path / "out")
+    agent.filtering = AclFiltering.POSSIBLE
+    job.source.write_text("{{ service('web') | length }} {{ service('db') | length }}")
+    running = asyncio.create_task(new_template_runner(agent, [job], wait_s=0).run())
+    for web, warnings in ([], 1), ([instance("10.0.0.2")], 1), ([], 2), ([], 2):
+        agent.say("web", web)
+        await asyncio.sleep(5)
+        assert content(job.target) == f"{len(web)} 0"
+        assert caplog.text.count("no token is set") == warnings
+    running.cancel()
