@@ -54,6 +54,12 @@ class Dependency(NamedTuple):
     is_key_listing: bool = False
     """Whether the result is a `KeyListing`."""
 
+    @property
+    def label(self) -> str:
+        """The request's name in the log."""
+        datacenter = dict(self.query).get("dc")
+        return f"{self.path}?dc={datacenter}" if datacenter else self.path
+
 
 class KeyListing(NamedTuple):
     """The entries under a KV prefix by key, which replace requests for single keys."""
@@ -151,7 +157,7 @@ class DependencyCache:
     async def _has_synced(self, dependency: Dependency) -> bool:
         """Return True if the agent that serves `dependency` confirms a sync since its start."""
         if "dc" in dict(dependency.query):
-            return False  # Only the local agent can be asked.
+            return False  # The endpoint is not forwarded to other datacenters.
         try:
             await self._transport.get("/v1/status/ready", timeout_s=CALL_S)
         except ClientError:
@@ -192,7 +198,7 @@ class DependencyCache:
         if type(previous) is type(error):
             return
         if dependency.permission or len(self.failures) <= LOGGED_FAILURES_MAX:
-            logger.warning("%s: %s", dependency.path, error)
+            logger.warning("%s: %s", dependency.label, error)
         self._on_change()
 
     def _complete_value(self, dependency: Dependency, response: JsonResponse) -> Json:
@@ -209,7 +215,7 @@ class DependencyCache:
             # Many results can be empty from the start, so they share one warning.
             if reason and (self._known.get(dependency) or not self._has_warned_of_token):
                 self._has_warned_of_token = True
-                logger.warning("%s is empty: %s", dependency.path, reason)
+                logger.warning("%s is empty: %s", dependency.label, reason)
         return response.value
 
 

@@ -36,7 +36,7 @@ class OutputFile:
             flags, mode = os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666 if current is None else 0o600
             file = stack.enter_context(open(self._open(self.temporary, flags, mode), "wb"))
             if current is not None:
-                copy_permissions(current, file.fileno())
+                _copy_permissions(current, file.fileno())
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
@@ -76,3 +76,15 @@ class OutputFile:
             os.close(fd)
             raise OSError(errno.EINVAL, "the target is not a regular file")
         return fd
+
+
+def _copy_permissions(source: int, target: int) -> None:
+    try:
+        copy_permissions(source, target)
+    except PermissionError as error:
+        wanted = os.fstat(source)
+        raise PermissionError(
+            error.errno,
+            f"cannot give the new file the owner {wanted.st_uid}:{wanted.st_gid} of the old one: "
+            "run as that user and group, or change the owner and group of the old file",
+        ) from error

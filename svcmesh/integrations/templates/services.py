@@ -104,7 +104,7 @@ class ServiceFunctions:
         ]
 
     def services(self, dc: str = "") -> dict[str, list[str]]:
-        permission = "service:read and node:read"
+        permission = "service:read on a registered service, and node:read on its node"
         found = self._reader.read(Dependency(SERVICES_PATH, in_datacenter(dc), permission))
         return {name: sorted(found[name] or ()) for name in sorted(found or ())}
 

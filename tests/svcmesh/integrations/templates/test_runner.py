@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from svcmesh.client.errors import AgentUnreachableError, RequestRefusedError
 from svcmesh.client.transport import JsonResponse, Transport
+from svcmesh.integrations.templates import output
 from svcmesh.integrations.templates.dependencies import KEY_REQUESTS_MAX
 from svcmesh.integrations.templates.rendering import TemplateError
 from svcmesh.integrations.templates.runner import Job
@@ -128,6 +129,21 @@ def test_rendered_file_keeps_its_permissions(tmp_path: Path, has_acl: bool) -> N
     async def story(_: Agent, file: Path) -> None:
         await wait_for_content(file, "10.0.0.2:80\n")
         assert permissions_of(file) == before
+
+    play(tmp_path, WEB, story)
+
+
+def test_owner_that_cannot_be_kept_is_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    (tmp_path / "out").write_text("old")
+    owner = (tmp_path / "out").stat()
+    denied = PermissionError(errno.EPERM, "Operation not permitted")
+    monkeypatch.setattr(output, "copy_permissions", Mock(side_effect=denied))
+
+    async def story(_: Agent, file: Path) -> None:
+        await until(lambda: f"the owner {owner.st_uid}:{owner.st_gid} " in caplog.text)
+        assert content(file) == "old"
 
     play(tmp_path, WEB, story)
 

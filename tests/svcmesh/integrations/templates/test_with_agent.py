@@ -103,6 +103,7 @@ def test_spellings_of_service_names(address, tmp_path, function, arguments, port
         ("key('/app/color')", b"blue\xff", ""),
         ("ls('/app', dc='dc1')[0].value", b"blue\xff", ""),
         ("routed('typo.db')", b"[]", 'no instance of service "db" has the tag "typo"'),
+        ("servers('db', dc='nowhere')", None, "/v1/health/service/db?dc=nowhere: "),
         ("routed('primary.typo')", b"[]", 'unknown service "primary.typo"'),
         ("servers('db', near='x')", None, ": servers() got an unexpected keyword argument 'near'"),
     ],
