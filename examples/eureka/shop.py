@@ -1,5 +1,6 @@
-"""A web service that registers through the Eureka API. Requires `pip install py-eureka-client`.
+"""A web service that registers through the Eureka API.
 
+pip install py-eureka-client==0.13.2
 python examples/eureka/shop.py      # run several; each uses a free port
 """
 
