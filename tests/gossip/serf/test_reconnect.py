@@ -7,6 +7,7 @@ import pytest
 from gossip.config import SerfConfig, SwimConfig
 from gossip.serf.events import PeerFound, PeerReplaced
 from gossip.serf.failed_peers import COHORT_S, SWEEP_AFTER_S, FailedPeers
+from gossip.swim.boundary import TemporaryRefusal
 from gossip.swim.effects import OpenPushPull
 from gossip.types import MemberState, Peer
 from gossip.wire.messages import PushPull
@@ -67,10 +68,21 @@ def test_pool_is_merged_only_if_a_known_host_is_alive_in_it(nodes, events, is_me
     assert bool(bench.machine.failed_peers()) == (events == [PeerReplaced])
 
 
-def test_known_host_is_not_merged_if_the_application_rejects_its_pool():
-    bench, effects = redialing(admit_pool=lambda _, is_reconnect: "no" if is_reconnect else None)
-    assert answer(bench, effects, [host(1), host(3)]) == []
+@pytest.mark.parametrize(
+    ("nodes", "reason", "is_redialed"),
+    [
+        ([host(1)], "no", False),
+        ([host(1)], TemporaryRefusal("no"), True),
+        ([host(1, name="stranger")], TemporaryRefusal("no"), False),
+    ],
+)
+def test_rejected_pool_is_not_merged_and_only_a_temporary_refusal_keeps_a_known_host(
+    nodes, reason, is_redialed
+):
+    bench, effects = redialing(admit_pool=lambda _, is_reconnect: reason if is_reconnect else None)
+    assert answer(bench, effects, [*nodes, host(3)]) == []
     assert bench.machine.member("m3") is None
+    assert bool(bench.machine.failed_peers()) is is_redialed
 
 
 @pytest.mark.parametrize("is_leaving", [False, True])

@@ -40,3 +40,19 @@ def test_host_rejoins_at_once_when_a_mistyped_datacenter_is_corrected(cluster, n
     cluster.advance(3)
     for _ in cluster.during(15):
         assert [len(node.members()) for node in nodes] == [4] * 4
+
+
+@pytest.mark.parametrize("name", ["c1", "s3"])
+def test_host_without_join_addresses_returns_when_its_datacenter_is_corrected(cluster, name):
+    nodes = cluster.start("s1 s2 s3 c1", leave_on_terminate=False)
+    s1, moved = nodes[0], cluster[name]
+    moved.register("db", 5432, Check=None)
+    moved.settings |= {"datacenter": "dc9", "retry_join": []}
+    moved.restart()
+    cluster.advance(60)
+    assert (moved.members(), s1.dns("db.service").code) == ([name], "NXDOMAIN")
+
+    moved.settings["datacenter"] = "dc1"
+    moved.restart()
+    cluster.wait_until(lambda: s1.dns("db.service").values == [5432], within_s=10)
+    assert [len(node.members()) for node in nodes] == [4] * 4

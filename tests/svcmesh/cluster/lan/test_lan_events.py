@@ -18,6 +18,7 @@ from gossip.serf.events import (
     UserEventReceived,
     UserPayloadReceived,
 )
+from gossip.swim.boundary import TemporaryRefusal
 from gossip.swim.effects import NameConflict, ReachChanged
 from gossip.types import Address
 from gossip.wire.messages import Alive
@@ -260,6 +261,24 @@ async def test_server_of_an_unrelated_cluster_is_refused_unless_its_whole_pool_i
     assert agent.gossip.admit([foreign, own]) is None
     assert "unrelated" in agent.gossip.admit([foreign])
     assert agent.lan.warnings().keys() == {"gossip"}
+
+
+@virtual_time
+@pytest.mark.parametrize(
+    ("tags", "is_reconnect", "kind"),
+    [
+        ({"dc": "dc2"}, True, TemporaryRefusal),
+        ({"dc": "dc2"}, False, str),
+        ({"store": "1:b"}, True, str),
+    ],
+)
+async def test_only_a_redialed_pool_of_another_datacenter_is_refused_temporarily(
+    tags, is_reconnect, kind
+):
+    agent = await LanAgent().start()
+    agent.gossip.see(server("s1", store="1:a"))
+    refusal = agent.gossip.admit_pool([server("s2", host="10.0.0.2", **tags)], is_reconnect)
+    assert type(refusal) is kind
 
 
 @virtual_time
