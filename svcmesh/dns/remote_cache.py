@@ -17,6 +17,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 from msgspec import Struct, field
 
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
+from svcmesh.cluster.wan.outages import is_rejection
 from svcmesh.dns.remote_codec import Found, Lookup, count_of, digest_of
 from svcmesh.errors import DecodeError
 from svcmesh.lib.loop.bounded_dict import BoundedDict
@@ -33,6 +34,8 @@ WATCH_WAIT_S: Final = 30.0
 """Wait time of one blocking query. A watch ends if its name is not used for twice as long."""
 RETRY_S: Final = 2.0
 """Retry interval while a remote datacenter is unreachable."""
+NO_RESULT_S: Final = 300.0
+"""How often a name without a last result is requested while its datacenter is cut off."""
 
 WATCHED_MAX: Final = 64
 """Maximum watches of an agent. A shared cache watches all its names."""
@@ -206,7 +209,9 @@ class NameCache(Generic[R]):
 
     async def _watch(self, key: NameKey, entry: CachedName[R]) -> None:
         """Keep a cached name up to date until it is unused, or unreachable for too long."""
-        while self._loop.time() - entry.used_at <= WATCH_WAIT_S * 2:
+        unused_s_max = WATCH_WAIT_S * 2
+        while self._loop.time() - entry.used_at <= unused_s_max:
+            unused_s_max = WATCH_WAIT_S * 2
             wait_s = 0.0 if entry.is_stale else WATCH_WAIT_S
             sent_at, version = self._loop.time(), entry.version
             try:
@@ -219,6 +224,9 @@ class NameCache(Generic[R]):
                 if now >= entry.current_at + self.max_stale_s or isinstance(error, NoPathError):
                     self._drop(key)
                     return
+                if self._is_shared and not is_rejection(error):
+                    # In an outage, agents hold back their requests although the name is in use.
+                    unused_s_max = NO_RESULT_S * 2
                 await asyncio.sleep(RETRY_S)
                 continue
             self._update(entry, found)

@@ -32,6 +32,19 @@ def test_few_requests_keep_a_servers_last_result_for_other_agents(cluster):
     assert c2.dns("web.service.dc2") == REMOTE
 
 
+def test_raising_max_stale_in_an_outage_restores_a_name(cluster):
+    _, c1, t1 = cluster.start("s1 c1 t1", dns_config={"max_stale": "20s"})
+    t1.register("web", 80)
+    cluster.wait_until(lambda: c1.dns("web.service.dc2") == REMOTE)
+    t1.power_off()
+    answers = [c1.dns("web.service.dc2") for _ in cluster.during(150, every_s=10)]
+    assert answers[-1] == ("SERVFAIL", [])
+
+    c1.settings["dns_config"] = {"max_stale": "24h"}
+    c1.reload()
+    cluster.wait_until(lambda: c1.dns("web.service.dc2") == REMOTE, within_s=3)
+
+
 def test_policy_returns_through_any_server_that_regains_a_path(cluster):
     *servers, c1, t1 = cluster.start("s1 s2 s3 c1 t1")
     prefer_remote(cluster, c1, t1)
