@@ -16,7 +16,9 @@ from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
 from svcmesh.dns import remote, remote_cache
 from svcmesh.dns.server import DnsRuntime
+from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.net.rpc.token_context import CALLER
+from svcmesh.routing.remote import RemoteName
 from tests import virtual
 from tests.builders import new_remote_dns_endpoint, new_remote_names
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
@@ -300,3 +302,28 @@ async def test_stale_settings_reach_remote_names_and_queries(hcl: str, max_stale
         directory.return_value.reconfigure,
     ):
         assert component.call_args.kwargs["max_stale_s"] == max_stale_s
+
+
+def test_last_result_of_a_rejected_name_ages_although_its_datacenter_is_reachable() -> None:
+    """A policy would otherwise prefer that result, whose instances may have died since."""
+
+    async def scenario() -> None:
+        world, web, now = World(), RemoteName("dc2", "web", None), asyncio.get_running_loop().time
+        await world.count()
+        await asyncio.sleep(3)
+        rejected_at = now()
+        world.there.disconnect(RpcError(ErrorCode.REFUSED, "denied"))
+        await asyncio.sleep(21)
+        assert not world.names.is_lost("dc2")
+        assert world.names.live_service(web) is UNREACHABLE
+        assert world.names.last_known(web).reachable_at == pytest.approx(rejected_at)
+
+        world.there.failure = None
+        await asyncio.sleep(3)
+        assert len(world.names.live_service(web)) == 1
+        # A later failure of another kind does not count as a rejection.
+        world.there.disconnect(UnreachableError())
+        await asyncio.sleep(0.5)
+        assert world.names.last_known(web).reachable_at == now()
+
+    virtual.run(scenario())
