@@ -19,6 +19,7 @@ REASON: Final = (
     "into a configuration file, set enable_local_script_checks, and deregister this saved check "
     "unless the file uses its ID"
 )
+"""Other hosts recognize a disallowed script by this text, so its wording must not change."""
 RESULT: Final = ProbeResult(HealthStatus.CRITICAL, REASON)
 
 
