@@ -18,6 +18,8 @@ class AuthorizedRpc(Rpc[Result], frozen=True):
     CALLERS = AllowedCallers.AUTHORIZED
     IS_WRITE: ClassVar[bool] = False
     """Whether the call has an effect, so that it must not be denied after its handler has run."""
+    WAITS_WHILE_LAGGING: ClassVar[bool] = False
+    """Whether the token is resolved only after `AclResolver.wait_while_lagging`."""
 
     def needs(self) -> Iterable[RequiredAccess]:
         """Return the ACL permissions that the request requires. The default is `acl:write`."""

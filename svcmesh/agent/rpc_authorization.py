@@ -83,6 +83,12 @@ class _Caller:
         await self._resolver.catch_up(self._token)
         return await self.authorizer()
 
+    async def wait_while_lagging(self) -> None:
+        try:
+            await self._resolver.wait_while_lagging()
+        except AclUnavailableError as error:
+            raise RpcError(ErrorCode.NO_LEADER, str(error)) from error
+
     async def is_outdated(self) -> bool:
         """Return whether catching up with the leader has changed the token since `authorizer`."""
         assert self._resolved is not None
@@ -120,6 +126,8 @@ async def _handle_untrusted(
         if isinstance(request, SelfAuthorizingRpc):
             return await method.handler(request, timeout_s, caller)
         assert isinstance(request, AuthorizedRpc)
+        if request.WAITS_WHILE_LAGGING:
+            await caller.wait_while_lagging()
         must_confirm = resolver.is_provisional() and not request.IS_WRITE
         if request.missing(await caller.authorizer()) is not None:
             caller.check(request.missing(await caller.current_authorizer()))

@@ -77,6 +77,8 @@ class Permission(Struct, frozen=True):
     runs_without_servers: bool = False
     """Whether the handler still runs when no server is reachable to resolve the token."""
     requirement: AuthRequirement = AuthRequirement.ALLOWED
+    waits_while_lagging: bool = False
+    """Whether the token is resolved only after `AclResolver.wait_while_lagging`."""
 
 
 UNRESOLVED_TOKEN: Final = ResolvedToken("", Authorizer(()))

@@ -6,7 +6,6 @@ datacenter, and queries another server for the datacenters to fail over to.
 
 import asyncio
 from collections.abc import Awaitable, Sequence
-from contextlib import suppress
 from typing import ClassVar, Final, Protocol, TypeVar
 
 from gossip import KeyReport
@@ -29,6 +28,7 @@ from svcmesh.cluster.wan.topology import (
 from svcmesh.cluster.wan.wan_keys import (
     ChangeKeys,
     KeyChange,
+    UnverifiedTokenError,
     WanKeysError,
     forward_key_change,
     serve,
@@ -130,10 +130,15 @@ class WanViaServers(_NonMember):
 
     async def change_keys(self, change: KeyChange) -> KeyReport | None:
         """Forward a WAN keyring operation to a local server; see `wan_keys.ChangeKeys`."""
+        failure = WanKeysError("cannot manage the WAN keyring: no server is reachable")
         for server in self._servers_to_ask():
-            with suppress(RpcRefusedError):
+            try:
                 return await forward_key_change(self._calls, server, change)
-        raise WanKeysError("cannot manage the WAN keyring: no server is reachable")
+            except RpcRefusedError:
+                continue
+            except UnverifiedTokenError as error:
+                failure = error
+        raise failure
 
     async def _query(self, request: Rpc[T]) -> T | None:
         servers = self._servers_to_ask()

@@ -26,6 +26,10 @@ class WanKeysError(SvcmeshError):
     """A WAN keyring operation forwarded to a server failed, or its outcome is unknown."""
 
 
+class UnverifiedTokenError(WanKeysError):
+    """A server did not start a WAN keyring operation, because it cannot verify the ACL token."""
+
+
 class PackedKeyReport(Struct, frozen=True, array_like=True):
     """A `KeyReport` on the wire."""
 
@@ -42,6 +46,7 @@ class KeyChange(AuthorizedRpc[PackedKeyReport | None], frozen=True):
 
     METHOD = "wan.keys"
     IS_WRITE = True
+    WAITS_WHILE_LAGGING = True
 
     operation: KeyOperation
     key: bytes
@@ -70,6 +75,7 @@ async def forward_key_change(
 
     Raises:
         RpcRefusedError: The server is unreachable; another one can be tried.
+        UnverifiedTokenError: The server lags or has no leader; another one can be tried.
         WanKeysError: The operation failed or its outcome is unknown.
     """
     if change.is_lans:
@@ -79,7 +85,8 @@ async def forward_key_change(
     try:
         return _unpack(await calls.call(address, change, timeout_s=TIMEOUT_S))
     except RpcError as error:
-        raise WanKeysError(f"{address[0]} did not change the WAN keyring: {error.text}") from error
+        kind = UnverifiedTokenError if error.code == ErrorCode.NO_LEADER else WanKeysError
+        raise kind(f"{address[0]} did not change the WAN keyring: {error.text}") from error
     except (RpcClosedError, RpcTimeoutError, DecodeError) as error:
         raise WanKeysError(f"the WAN keyring change has an unknown outcome: {error}") from error
 

@@ -87,6 +87,11 @@ class HintedAcls:
         """The copy, from `CATCH_UP_WAIT_S` after a restart until the server has caught up."""
         return self._copy if self._is_needed() and self._settled.is_set() else None
 
+    @property
+    def is_settling(self) -> bool:
+        """Whether the server is in its first seconds after a restart, so that `settle` waits."""
+        return self._is_needed() and not self._settled.is_set()
+
     async def settle(self) -> None:
         """Wait until the server has either caught up or built `copy`."""
         if self._is_needed():

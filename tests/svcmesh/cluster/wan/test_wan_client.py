@@ -14,7 +14,7 @@ from svcmesh.cluster.wan.topology import DcPlace, ListPlaces
 from svcmesh.cluster.wan.wan_client import ASKED_MAX, WanDisabled, WanViaServers, offered
 from svcmesh.cluster.wan.wan_keys import KeyChange, WanKeysError
 from svcmesh.errors import JoinError
-from svcmesh.net.rpc import RpcError, RpcRefusedError
+from svcmesh.net.rpc import ErrorCode, RpcError, RpcRefusedError
 from tests.svcmesh.api.fakes import member
 from tests.svcmesh.dns.test_remote import RemoteDatacenter
 from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
@@ -89,6 +89,19 @@ async def test_unreachable_servers_are_neither_an_empty_list_nor_a_completed_key
     with pytest.raises(WanKeysError, match="no server is reachable"):
         await wan.change_keys(KeyChange(KeyOperation.USE, b"key", 0, False))
     assert call.call_count == 2 * ASKED_MAX
+
+
+@pytest.mark.parametrize(
+    ("code", "asked_count"), [(ErrorCode.NO_LEADER, 2), (ErrorCode.REFUSED, 1)]
+)
+async def test_key_change_passes_over_a_server_only_if_that_cannot_verify_the_token(
+    code: ErrorCode, asked_count: int
+) -> None:
+    call = AsyncMock(side_effect=RpcError(code, "the reason"))
+    wan = WanViaServers("dc1", lan_with(2), MagicMock(call=call, watchdog=IdleWatchdog()))
+    with pytest.raises(WanKeysError, match="the reason"):
+        await wan.change_keys(KeyChange(KeyOperation.USE, b"key", 0, False))
+    assert call.call_count == asked_count
 
 
 async def test_global_services_are_filtered_by_the_callers_token() -> None:
