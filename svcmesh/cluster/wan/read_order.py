@@ -1,10 +1,11 @@
 """The order in which one cross-datacenter read is sent to servers. No I/O.
 
 A server that does not see a majority of its datacenter's servers may be cut off from most services
-and from its Raft leader. It therefore declines a read that prefers a majority, and the next server
-is asked. If no other server responds, those that declined are asked again without the preference,
-so that discovery does not need a quorum. An empty result from such a server is an error only if
-that server is alone (`catalog/readiness.py`).
+and from its Raft leader. One that lags after a restart may have outdated ACL tokens
+(`AclResolver.is_lagging`). Both decline a read that prefers a majority, and the next server is
+asked. If no other server responds, those that declined are asked again without the preference, so
+that discovery does not need a quorum. An empty result from such a server is an error only if that
+server is alone (`catalog/readiness.py`).
 
 The nearest server is tried first. Servers that have left do not count toward the majority. Once a
 server has declined, the read skips servers that are known to have failed, and waits for at most

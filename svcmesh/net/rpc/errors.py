@@ -26,8 +26,8 @@ class ErrorCode(StrEnum):
     NO_PATH = "no-path"
     UNREACHABLE = "unreachable"
     MINORITY = "minority"
-    """The server does not see most of its datacenter's servers, and the caller prefers one that
-    does."""
+    """The server does not see most of its datacenter's servers, or lags after a restart, and the
+    caller prefers a current one."""
     VOID = "void"
     """The write was not applied and never will be."""
     FORGOTTEN = "forgotten"

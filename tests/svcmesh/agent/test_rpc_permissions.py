@@ -56,7 +56,7 @@ def test_restricted_rpc_cannot_be_offered_to_other_datacenters() -> None:
             RemoteServing(
                 Mock(),
                 request.handled_by(Mock()),
-                sees_majority=lambda: True,
+                is_current=lambda: True,
                 is_retired=lambda: False,
             )
 

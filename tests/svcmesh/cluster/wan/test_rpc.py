@@ -83,7 +83,7 @@ class Server:
         self.serving = RemoteServing(
             self.remote,
             RawMethods(self.methods),
-            sees_majority=lambda: True,
+            is_current=lambda: True,
             is_retired=lambda: False,
         )
         offered = self.serving.methods

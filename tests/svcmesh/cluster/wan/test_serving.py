@@ -35,12 +35,12 @@ class Server:
     """A server of dc1. Instead of forwarding a read, it returns the wait and the deadline."""
 
     datacenter = "dc1"
-    sees_majority, is_retired = True, False
+    is_current, is_retired = True, False
 
     def __init__(self, **methods) -> None:
         self.counters: Counter[str] = Counter()
         self.serving = RemoteServing(
-            self, RawMethods(methods), lambda: self.sees_majority, lambda: self.is_retired
+            self, RawMethods(methods), lambda: self.is_current, lambda: self.is_retired
         )
 
     async def read_shared(self, request: Request, ends_at: float) -> object:
@@ -88,7 +88,7 @@ def test_closing_cancels_the_writes_in_progress():
 def test_server_in_a_minority_declines_only_if_a_majority_is_preferred():
     async def scenario():
         server = Server(method=lambda body, _: asyncio.sleep(0, body))
-        server.sees_majority = False
+        server.is_current = False
         request = Execute("dc1", "method", 7, b"id", False, 0.0, prefers_majority=True)
         with pytest.raises(RpcError, match="majority"):
             await server.handle(request)
@@ -119,25 +119,23 @@ async def test_request_needs_this_datacenter_an_offered_method_and_for_a_write_a
 
 
 @pytest.mark.parametrize("prefers_majority", [False, True])
-@pytest.mark.parametrize("sees_majority", [False, True])
+@pytest.mark.parametrize("is_current", [False, True])
 @pytest.mark.parametrize("is_write", [False, True])
 async def test_request_that_prefers_a_majority_is_not_started_without_one(
-    is_write: bool, sees_majority: bool, prefers_majority: bool
+    is_write: bool, is_current: bool, prefers_majority: bool
 ) -> None:
     server = Server(method=(method := AsyncMock()))
-    server.sees_majority = sees_majority
+    server.is_current = is_current
     write = Write(WRITE, await server.handle(Ping()), None, prefers_majority)
     request = (
         write if is_write else Execute("dc1", "method", 7, b"id", False, 0.0, prefers_majority)
     )
     await outcome_of(server.handle(request))
-    assert method.called is (sees_majority or not prefers_majority)
+    assert method.called is (is_current or not prefers_majority)
 
 
 async def test_read_is_declined_if_the_majority_is_lost_while_it_blocks() -> None:
-    server = Server(
-        method=AsyncMock(side_effect=lambda *_: setattr(server, "sees_majority", False))
-    )
+    server = Server(method=AsyncMock(side_effect=lambda *_: setattr(server, "is_current", False)))
     request = Execute("dc1", "method", 7, b"id", False, 0.0, prefers_majority=True)
     assert (await outcome_of(server.handle(request))).code == ErrorCode.MINORITY
 
