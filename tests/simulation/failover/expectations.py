@@ -36,6 +36,13 @@ class Contact:
         elif is_reachable and not was_reachable:
             self._outages[-1][1] = now
 
+    def is_just_lost(self, now, detection_s):
+        """Return whether an outage is in progress that an agent may not have detected yet."""
+        return any(
+            began_at <= now < min(ended_at, began_at + detection_s)
+            for began_at, ended_at, _ in self._outages
+        )
+
     def possible_losses(self, now, detection_s):
         """Return the times at which an agent may believe that it lost contact, or `REACHABLE`."""
         possible = {REACHABLE}

@@ -33,6 +33,11 @@ class Expectation:
         self._is_query, self._contacts = name.endswith(".query"), contacts
         self.returned = set()
         """The datacenters that the name has given, and whose last results the agent thus has."""
+        self._previous = set()
+
+    def note_answer(self, datacenters):
+        self.returned |= datacenters
+        self._previous = datacenters
 
     def datacenters(self, now):
         """Return the numbers of the datacenters that the name may give now."""
@@ -42,6 +47,10 @@ class Expectation:
             possible = contact.possible_losses(now, detection_s)
             if REACHABLE in possible:
                 allowed.add(number)
+            if self._is_query and contact.is_just_lost(now, detection_s):
+                # A query gives its last result while a datacenter is overdue, even if that result
+                # is from a farther one: docs/discovery/prepared-queries.md
+                allowed |= self._previous
             if possible == {REACHABLE}:
                 return allowed
             losses[number] = possible - {REACHABLE}

@@ -202,7 +202,7 @@ class SiteSteps:
         sent_at = self._cluster.now - took_s
         allowed = allowed_when_sent | expected.datacenters(self._cluster.now)
         if len(answer) == 1 and answer <= allowed:
-            expected.returned |= answer
+            expected.note_answer(answer)
         else:
             text = f"{agent} gives {answer} at {sent_at:.1f}, not one of {allowed}"
             self.violations.setdefault(name, text)
