@@ -11,6 +11,8 @@ from tests.simulation.model.restarts import RestartSteps
 from tests.simulation.node import LEFT
 
 USUAL_S, AFTER_CHANGE_S = 2, 5
+SPLIT_S, MERGE_S = 10, 3
+"""Without servers for `SPLIT_S`, zones can fail each other's hosts. They merge in `MERGE_S`."""
 SERVICE = "promise"
 
 
@@ -36,7 +38,9 @@ class FirewallSteps(RestartSteps):
 
     def start(self, node):
         if node.is_server and self._lacks_relays():
-            self._state.relaying_resumed_at = self._cluster.now
+            now = self._state.relaying_resumed_at = self._cluster.now
+            if all(now - one.process.ended_at > SPLIT_S for one in self._cluster.servers()):
+                self._state.zones_merged_at = now + MERGE_S
         super().start(node)
 
     def _lacks_relays(self):

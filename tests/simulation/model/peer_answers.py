@@ -54,6 +54,8 @@ class PeerAnswers:
 
     def note_answer(self, protocol, ports, asked_at):
         """Record an answer of the starting agent. The next round decides whether it was short."""
+        if asked_at < self._state.zones_merged_at:
+            return  # The agent may have synced with only one zone.
         omitted = (host for host in self._in_reach if port_of(host) not in ports)
         self._omissions += [Omission(host, protocol, asked_at, scheduler.now) for host in omitted]
 

@@ -76,6 +76,8 @@ class State:
         self.last_event_at, self.last_jump_at = 0.0, -inf
         self.relaying_resumed_at = -inf
         """When a server last started after clients had been behind a firewall without any."""
+        self.zones_merged_at = -inf
+        """When the clients that a firewall may have split without servers know each other again."""
         self.last_affected = ()
         """The host of the last event, if there was one. It is probed more often than the others."""
         self.old_names = set()
