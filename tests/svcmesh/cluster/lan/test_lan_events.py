@@ -12,6 +12,7 @@ from gossip.serf.events import (
     MemberJoined,
     MemberLeft,
     MemberReaped,
+    MemberStatus,
     MemberUpdated,
     PeerReplaced,
     QueryReceived,
@@ -177,6 +178,16 @@ async def test_server_has_departed_once_it_has_left_or_was_replaced(later, has_d
     agent = await LanAgent().start()
     agent.gossip.see(server("s"), *later)
     assert ("id-s" in agent.lan.departed_servers) is has_departed
+
+
+@virtual_time
+async def test_server_that_is_updated_while_leaving_counts_as_alive_until_it_has_left():
+    agent = await LanAgent().start()
+    agent.gossip.see(server("s"))
+    agent.gossip.emit(MemberUpdated(server("s", MemberStatus.LEAVING)))
+    assert (agent.lan.servers, "id-s" in agent.lan.departed_servers) == ((server("s"),), False)
+    agent.gossip.see(server("s", LEFT))
+    assert (agent.lan.servers, "id-s" in agent.lan.departed_servers) == ((server("s", LEFT),), True)
 
 
 @virtual_time
