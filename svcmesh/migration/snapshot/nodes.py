@@ -3,13 +3,15 @@
 A node with a `serfHealth` check is or was a gossip member. It is omitted, because its agent
 registers it again and a copy would never be health checked. During a store cutover, however,
 members that still run a Consul agent are converted too, except for their proxies and gateways.
+Of a failed member, only the node is converted, because its sessions depend on it. Its services
+would count as healthy, since `serfHealth` may be their only failing check.
 
 A field that svcmesh does not know must be empty, or its record is reported as unsupported.
 """
 
 from typing import Final
 
-from svcmesh.catalog.records import CheckRecord, NodeRecord, ServiceRecord
+from svcmesh.catalog.records import CheckRecord, HealthStatus, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key, replication_problem
 from svcmesh.catalog.view.rows import SERF_CHECK_ID
 from svcmesh.lib.golang.formats import duration_string
@@ -24,6 +26,7 @@ from svcmesh.services.definitions.external import (
 )
 
 SERF_CHECK: Final = SERF_CHECK_ID.encode()
+PASSING: Final = HealthStatus.PASSING.encode()
 CONSUL: Final = b"consul"
 """The service that Consul servers register for themselves."""
 BOOKKEEPING: Final = frozenset(
@@ -48,6 +51,7 @@ class CatalogReader:
         self._builder = builder
         self._nodes: dict[str, list[Raw]] = {}
         self._members: set[str] = set()
+        self._failed_members: set[str] = set()
 
     def add(self, record: RawRecord) -> None:
         """Collect a node, service or check record for `finish`.
@@ -64,6 +68,8 @@ class CatalogReader:
         if check and check[b"CheckID"] == SERF_CHECK:
             # The check itself is omitted, because svcmesh derives it from gossip too.
             self._members.add(name)
+            if check.get(b"Status") != PASSING:
+                self._failed_members.add(name)
         elif not (service and service[b"ID"] == CONSUL):
             self._nodes.setdefault(name, []).append(fields)
 
@@ -74,6 +80,8 @@ class CatalogReader:
             if is_member and self._builder.agents is None:
                 continue
             for raw in entries:
+                if name in self._failed_members and (raw[b"Service"] or raw[b"Check"]):
+                    continue
                 if is_member and raw[b"Service"] and raw[b"Service"].get(b"Kind"):
                     self._builder.notes.append(
                         f"{describe_record(raw)} is omitted: a proxy or gateway cannot work "

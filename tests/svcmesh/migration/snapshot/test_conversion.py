@@ -20,6 +20,7 @@ from svcmesh.catalog.records import CheckRecord, NodeRecord, QueryRecord, Servic
 from svcmesh.mesh.certificates import make_key, public_key, sign_leaf
 from svcmesh.migration.snapshot.conversion import convert_untrusted
 from svcmesh.migration.snapshot.inspection import count_untrusted
+from svcmesh.migration.snapshot.kinds import RecordType
 from svcmesh.store.forwarding.archive import (
     ArchiveError,
     ArchiveMeta,
@@ -123,6 +124,29 @@ def test_only_nodes_without_an_agent_are_converted() -> None:
     assert [kinds.count(one) for one in (NodeRecord, ServiceRecord, QueryRecord)] == [8, 25, 3]
     assert CheckRecord in kinds
     assert "consul-a" not in {key.node for key in external}
+
+
+@pytest.mark.parametrize(
+    ("serf_health", "expected"),
+    [
+        ("critical", {NodeRecord}),
+        ("passing", {NodeRecord, ServiceRecord, CheckRecord}),
+        (None, {NodeRecord, ServiceRecord, CheckRecord}),
+    ],
+    ids=["failed member", "live member", "external node"],
+)
+def test_cutover_converts_only_the_node_of_a_failed_member(serf_health, expected):
+    node = {"Node": "Web-1", "Address": "10.0.0.7", "Service": None, "Check": None}
+    records = [
+        node,
+        node | {"Service": {"ID": "web", "Service": "web"}},
+        node | {"Check": {"CheckID": "disk", "Name": "disk", "Status": "passing"}},
+    ]
+    if serf_health:
+        records.append(node | {"Check": {"CheckID": "serfHealth", "Status": serf_health}})
+    given = build_snapshot(*((RecordType.NODE, record) for record in records))
+    with given, convert_untrusted(given, agents=()) as converted:
+        assert {*map(type, converted.external_records().values())} == expected
 
 
 def test_tokens_keep_their_permissions() -> None:
