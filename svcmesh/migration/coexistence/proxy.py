@@ -28,7 +28,7 @@ from svcmesh.config import AgentConfig
 from svcmesh.lib.golang.formats import parse_duration, parse_uint
 from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
 from svcmesh.migration.coexistence.blocking import WAIT_SPREAD, ConsulBlockingQueries
-from svcmesh.migration.coexistence.request import COEXISTENCE_HEADER, ConsulRequest
+from svcmesh.migration.coexistence.request import COEXISTENCE_HEADER, ConsulRequest, addressed_to
 from svcmesh.migration.coexistence.server import MISDIRECTED, ConsulUnreachableError
 from svcmesh.migration.coexistence.servers import ConsulOutcomeUnknownError, ConsulServers
 from svcmesh.migration.coexistence.url_rewrite import near_node, with_flag, without
@@ -174,9 +174,11 @@ class ConsulProxy:
 
         Raises:
             ApiError: 421 if another svcmesh agent sent the request, mistaking this one for Consul.
+                A request that another datacenter addresses to this one is served instead.
         """
         incoming = _ClientRequest(request, path, params, secret, handle_locally)
-        if COEXISTENCE_HEADER.lower() in request.headers:
+        marker = request.headers.get(COEXISTENCE_HEADER.lower())
+        if marker is not None and marker != addressed_to(self._datacenter):
             raise ApiError(MISDIRECTED, "This is a svcmesh agent, not a Consul server")
         if path == "/" or request.method == "OPTIONS":
             return None
@@ -263,7 +265,8 @@ class ConsulProxy:
         self, datacenter: str, incoming: _ClientRequest
     ) -> HandlerResult:
         index = incoming.index if incoming.is_read else 0
-        response = await self._send(datacenter, await self._build_request(incoming), index)
+        forwarded = replace(await self._build_request(incoming), remote_datacenter=datacenter)
+        response = await self._send(datacenter, forwarded, index)
         if response is None:
             raise ApiError(500, "The agent is shutting down")
         return response

@@ -12,6 +12,15 @@ COEXISTENCE_HEADER: Final = "X-Svcmesh-Guest"
 """Marks every request to Consul, so that two svcmesh agents never forward one in a loop."""
 
 
+def addressed_to(datacenter: str) -> str:
+    """Return the value of `COEXISTENCE_HEADER` for a request from outside `datacenter`.
+
+    A svcmesh agent of that datacenter serves such a request, because the sender needs the
+    datacenter's data and not a Consul server. Any other value gets status 421.
+    """
+    return f"dc={datacenter}"
+
+
 class ConsulRequest(Struct, frozen=True):
     """An HTTP request to send to a Consul server."""
 
@@ -24,6 +33,8 @@ class ConsulRequest(Struct, frozen=True):
     """How long the server may intentionally delay the response, as in a blocking query."""
     is_idempotent: bool = False
     """Whether the request is safe to repeat even though it is not a read."""
+    remote_datacenter: str = ""
+    """The recipient's datacenter in lowercase, or empty if it is the sender's own."""
 
     @property
     def is_read(self) -> bool:
@@ -55,4 +66,5 @@ class ConsulRequest(Struct, frozen=True):
     def _wire_headers(self) -> dict[str, str]:
         # A token from a URL or a registration can contain a line break, which would end the header.
         given = {name: replace_unprintable(text, keep="\t") for name, text in self.headers.items()}
-        return {COEXISTENCE_HEADER: "1", "User-Agent": USER_AGENT, **given}
+        marker = addressed_to(self.remote_datacenter) if self.remote_datacenter else "1"
+        return {COEXISTENCE_HEADER: marker, "User-Agent": USER_AGENT, **given}

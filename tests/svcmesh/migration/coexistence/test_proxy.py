@@ -198,12 +198,29 @@ def test_local_node_name_is_filled_in_for_near_and_sessions() -> None:
     run(test)
 
 
-def test_request_forwarded_by_another_svcmesh_agent_gets_421() -> None:
+@pytest.mark.parametrize("store", [ActiveStore.CONSUL, ActiveStore.SVCMESH])
+@pytest.mark.parametrize("marker", ["1", "dc=dc2", ""])
+def test_request_forwarded_by_another_svcmesh_agent_gets_421(marker, store) -> None:
     async def test(agent: Agent, _: FakeConsul) -> None:
-        request = Request("GET", "/v1/kv/a", {"x-svcmesh-guest": "1"}, body=b"")
+        agent.active_store.become(store)
+        request = Request("GET", "/v1/kv/a", {"x-svcmesh-guest": marker}, body=b"")
         with pytest.raises(ApiError) as error:
             agent.proxy.forward(request, "/v1/kv/a", {}, "", lambda _: LOCAL)
         assert error.value.http_status == 421
+
+    run(test)
+
+
+def test_request_from_another_datacenter_is_served_by_the_authoritative_store() -> None:
+    async def test(agent: Agent, one: FakeConsul) -> None:
+        request = Request("GET", "/v1/kv/a", {"x-svcmesh-guest": "dc=dc1"}, body=b"")
+        response = await agent.proxy.forward(request, "/v1/kv/a", {}, "", lambda _: LOCAL)
+        assert response.body == b"from Consul"
+        # No svcmesh agent would forward it a second time.
+        assert one.requests[0].headers["x-svcmesh-guest"] == "1"
+
+        agent.active_store.become(ActiveStore.SVCMESH)
+        assert agent.proxy.forward(request, "/v1/kv/a", {}, "", lambda _: LOCAL) is None
 
     run(test)
 
@@ -342,6 +359,11 @@ def test_remote_consul_datacenter_is_queried_directly_after_the_cutover() -> Non
             assert await agent.ask("GET", "/v1/kv/a?dc=dc3") is LOCAL
             assert await agent.ask("GET", "/v1/kv/a") is LOCAL
             assert (len(local.requests), len(other.requests)) == (0, 1)
+            headers = other.requests[0].headers
+            assert (headers["x-svcmesh-guest"], headers["x-consul-token"]) == (
+                "dc=dc2",
+                "anonymous",
+            )
             for servers in agent.servers.values():
                 servers.close()
 

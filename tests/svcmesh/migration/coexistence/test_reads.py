@@ -1,4 +1,4 @@
-"""The detection of lost datacenters when reads through Consul fail, in virtual time."""
+"""Reads through Consul, and the detection of lost datacenters when they fail."""
 
 import asyncio
 from contextlib import suppress
@@ -12,7 +12,9 @@ from svcmesh.cluster.wan.outages import PROBE_SERVICE, DatacenterOutages
 from svcmesh.dns.remote_codec import LookupService
 from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.reads import CoexistenceCalls, ConsulReads
-from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
+from tests.builders import new_consul_servers
+from tests.svcmesh.migration.coexistence.consul import consul
+from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker, fine
 from tests.virtual import in_virtual_time
 
 DATACENTERS = ["dc1", "dc2", "dc3"]
@@ -81,3 +83,22 @@ async def test_local_consul_servers_that_deny_the_probe_still_count_as_respondin
     await agent.look_up("dc2")
     await asyncio.sleep(5)
     assert agent.lost() == ["dc2"]
+
+
+@pytest.mark.parametrize(
+    ("store", "datacenter", "marker"),
+    [
+        (ActiveStore.CONSUL, "dc1", "1"),
+        (ActiveStore.CONSUL, "dc2", "1"),
+        (ActiveStore.SVCMESH, "dc1", "1"),
+        (ActiveStore.SVCMESH, "dc2", "dc=dc2"),
+    ],
+)
+async def test_read_names_the_datacenter_only_if_it_is_sent_to_another(store, datacenter, marker):
+    async with consul(fine) as server:
+        client = new_consul_servers([server.address], Random())
+        servers = {"dc1": client, "dc2": client}
+        reads = ConsulReads("dc1", servers, FakeTracker(store), str, Random())
+        await reads.read(datacenter, "/v1/health/service/web")
+        client.close()
+    assert server.requests[0].headers["x-svcmesh-guest"] == marker
