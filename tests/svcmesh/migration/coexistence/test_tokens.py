@@ -242,3 +242,15 @@ def test_tokens_are_resolved_by_svcmesh_after_the_cutover() -> None:
         assert one.requests == []
 
     run(test)
+
+
+def test_repeated_check_that_cannot_wait_asks_consul_once() -> None:
+    async def test(tokens: ConsulTokens, _: ConsulAccess, one: FakeConsul, __: FakeTracker) -> None:
+        authorizer, before = await authorizer_of(tokens), asyncio.all_tasks()
+        for _attempt in range(2):
+            assert not authorizer.allows(Resource.NODE, AccessLevel.READ, "n1")
+        await asyncio.gather(*asyncio.all_tasks() - before)
+        assert authorizer.allows(Resource.NODE, AccessLevel.READ, "n1")
+        assert sum(request.method == "POST" for request in one.requests) == 1
+
+    run(test)
