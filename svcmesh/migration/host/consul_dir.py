@@ -94,7 +94,8 @@ def read_consul_dir(directory: Path) -> ConsulState:
     if raw_id is None:
         raise StorageError(
             f"{directory}: not a Consul data directory, because it has no {NODE_ID} file. Use the "
-            "Consul agent's data_dir, which `svcmesh migrate check` prints"
+            "Consul agent's data_dir, which `svcmesh migrate check` prints. If this host never "
+            "ran Consul, remove consul.data_dir, and keep consul.servers"
         )
     try:
         node_id = str(UUID(raw_id.decode("ascii").strip()))

@@ -96,7 +96,8 @@ class RaftDir:
             return []
         return [
             f"{reason}. To be able to roll back the store cutover, first switch this server to "
-            'raft_logstore { backend = "boltdb" }'
+            'raft_logstore { backend = "boltdb" }. The setting alone is not enough: follow '
+            "Consul's procedure to revert to BoltDB"
         ]
 
     def stage_keys(self, keys: Iterable[bytes]) -> None:
