@@ -85,22 +85,26 @@ def _migrate(context: HostContext, consul: ConsulProgram) -> int:
         pass
     elif context.is_vacant():
         take_over_vacant_host(context)
-    elif check_preconditions(context).is_server and not (
-        context.config.bootstrap or context.config.bootstrap_expect
-    ):
-        is_healthy = migrate_with_cutover(context, consul)
+    elif not check_preconditions(context).is_server:
+        _migrate_now(context, consul)
+    elif context.config.bootstrap or context.config.bootstrap_expect:
+        _migrate_now(context, consul)
     else:
-        # Services that Consul's catalog rejected from the Consul agent will be rejected again.
-        seen = context.in_catalog()
-        before = switch_agents(context, consul)
-        verify_migration(
-            context, consul, before if seen is None else before.within(seen), can_roll_back=True
-        )
+        is_healthy = migrate_with_cutover(context, consul)
     finalize_migration(context, consul)
     if (raft := RaftDir(context.consul_dir)).is_installed:
         # Clean up after the previous store rollback.
         raft.revert()
     return 0 if is_healthy else 1
+
+
+def _migrate_now(context: HostContext, consul: ConsulProgram) -> None:
+    # Services that Consul's catalog rejected from the Consul agent will be rejected again.
+    seen = context.in_catalog()
+    before = switch_agents(context, consul)
+    verify_migration(
+        context, consul, before if seen is None else before.within(seen), can_roll_back=True
+    )
 
 
 def _roll_back(context: HostContext, consul: ConsulProgram) -> int:

@@ -5,10 +5,10 @@ The events that coordinate this are defined in `svcmesh/migration/host/events.py
 
 import base64
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
-from gossip.serf.events import MemberStatus
+from gossip.serf.events import Member, MemberStatus
 from svcmesh.cluster.lan.tags import is_server
 from svcmesh.errors import DecodeError
 from svcmesh.migration.host.events import (
@@ -89,14 +89,22 @@ def _is_confirmed(context: HostContext, event: StoreEvent) -> bool:
     An event alone proves nothing: it may be old, and any token with `event:write` can send one.
     """
     try:
-        members = map(parse_member, context.agent.get("/v1/agent/members"))
+        state = _advertised_state(_members(context))
     except ApiError:
         return False
-    servers = (one for one in members if is_server(one.tags) and one.status is MemberStatus.ALIVE)
-    state = max((CutoverState.of(server.tags) for server in servers), default=INITIAL_STATE)
     if event.say is StoreEventType.END and state.phase is CutoverPhase.MIGRATING:
         return state.version == event.attempt
     return state.phase is CutoverPhase.SVCMESH
+
+
+def _members(context: HostContext) -> list[Member]:
+    return [*map(parse_member, context.agent.get("/v1/agent/members"))]
+
+
+def _advertised_state(members: Iterable[Member]) -> CutoverState:
+    """Return the latest cutover state in the gossip tags of the live servers."""
+    servers = (one for one in members if is_server(one.tags) and one.status is MemberStatus.ALIVE)
+    return max((CutoverState.of(server.tags) for server in servers), default=INITIAL_STATE)
 
 
 def store_events(context: HostContext) -> Iterator[StoreEvent]:
