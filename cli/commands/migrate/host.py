@@ -19,7 +19,7 @@ from .migrate_host import (
     verify_migration,
     warn_of_sandbox,
 )
-from .migrate_server import migrate_with_cutover
+from .migrate_server import check_consul_quorum, migrate_with_cutover
 from .process_control import ConsulProgram, SystemdUnit, consul_program
 from .rollback_host import check_rollback, roll_back_host
 from .rollback_server import roll_back_with_store
@@ -54,7 +54,8 @@ def host(
     automatically and the exit code is 1.
 
     On a Consul server, the command waits for `svcmesh migrate store` and migrates the host during
-    the store cutover. If the svcmesh configuration sets bootstrap_expect, it migrates immediately.
+    the store cutover. If the svcmesh configuration sets bootstrap_expect, it migrates immediately,
+    unless the remaining Consul servers would lose their quorum.
 
     The command queries this host's agent at the HTTP address in the svcmesh configuration, or at
     -http-addr. It ignores CONSUL_HTTP_ADDR.
@@ -88,6 +89,7 @@ def _migrate(context: HostContext, consul: ConsulProgram) -> int:
     elif not check_preconditions(context).is_server:
         _migrate_now(context, consul)
     elif context.config.bootstrap or context.config.bootstrap_expect:
+        check_consul_quorum(context)
         _migrate_now(context, consul)
     else:
         is_healthy = migrate_with_cutover(context, consul)

@@ -1,6 +1,6 @@
-"""Migrates a Consul server's host during the store cutover.
+"""Decides when a Consul server may stop, and migrates its host during the store cutover.
 
-The events that coordinate this are defined in `svcmesh/migration/host/events.py`.
+The events that coordinate the cutover are defined in `svcmesh/migration/host/events.py`.
 """
 
 import base64
@@ -11,6 +11,7 @@ from typing import Final
 from gossip.serf.events import Member, MemberStatus
 from svcmesh.cluster.lan.tags import is_server
 from svcmesh.errors import DecodeError
+from svcmesh.migration.cutover.preflight import consul_servers
 from svcmesh.migration.host.events import (
     HOST_EVENT,
     STORE_EVENT,
@@ -40,6 +41,38 @@ CONFIRM_S: Final = 1.0
 """How long to wait for gossip to confirm an event. The servers repeat an event that is ignored."""
 OUTCOME_S: Final = 120.0
 """How long to wait for the outcome of a cutover attempt, which normally takes far less."""
+
+
+def check_consul_quorum(context: HostContext) -> None:
+    """Check that Consul keeps a majority of its Raft voters if this host's server stops.
+
+    After the store cutover, Consul needs no quorum. This takes no lock, so commands that start
+    together on several servers can all pass.
+
+    Raises:
+        CommandError: Consul would lose its quorum, or its servers cannot be listed.
+    """
+    try:
+        members = _members(context)
+        if _advertised_state(members).phase is CutoverPhase.SVCMESH:
+            return
+        # A stale read also works if Consul has no leader.
+        peers = context.agent.get("/v1/operator/raft/configuration", [("stale", "")])["Servers"]
+    except ApiError as error:
+        raise CommandError(
+            f"This host was not migrated, because Consul's quorum cannot be checked: {error}. "
+            "This requires a Consul management token in CONSUL_HTTP_TOKEN if ACLs are enabled"
+        ) from None
+    others = {*consul_servers(members)} - {context.config.node_name}
+    voters = [peer["Node"] for peer in peers if peer["Voter"]]
+    remaining = len(others.intersection(voters))
+    if 2 * remaining <= len(voters):
+        raise CommandError(
+            f"This host was not migrated, because Consul would lose its quorum, with {remaining} "
+            f"of {len(voters)} voters alive. If a Consul server is down, start it. Otherwise, set "
+            "bootstrap_expect = 0 and bootstrap = false in the svcmesh configuration and run this "
+            "again, so that this host waits for the store cutover"
+        )
 
 
 def migrate_with_cutover(context: HostContext, consul: ConsulProgram) -> bool:

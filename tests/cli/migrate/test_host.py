@@ -478,3 +478,73 @@ def test_unreadable_discovery_chain_gives_a_warning(
     api.answer("/v1/discovery-chain/db", "Permission denied", status=403)
     result = run("migrate", "host", f"-config-file={config}", "-stop=false", "-start=true")
     assert 'Warning: upstream "db": cannot read its discovery chain' in result.err
+
+
+def consul_server(name, status=1):
+    return member(name, status, role="consul")
+
+
+def migrate_server(run, api, config, members, voters, setting=("bootstrap_expect", 3)):
+    """Migrate the Consul server web-1 with `setting`. Of five Raft peers, `voters` can vote."""
+    config.write_text(json.dumps(json.loads(config.read_text()) | dict([setting], server=True)))
+    answer(api, Server=True)
+    api.answer("/v1/agent/services", SERVICES)
+    api.answer("/v1/catalog/node/web-1", {"Services": {"worker-7": {}}})
+    api.answer("/v1/agent/members", [consul_server("web-1"), *members])
+    if voters is None:
+        api.answer("/v1/operator/raft/configuration", "Permission denied", status=403)
+    else:
+        names = ["web-1", "s2", "s3", "s4", "s5"]
+        peers = [{"Node": name, "Voter": at < voters} for at, name in enumerate(names)]
+        api.answer("/v1/operator/raft/configuration", {"Servers": peers})
+    stop = f"-stop=touch {config.parent}/own/takeover/over"
+    return run("migrate", "host", f"-config-file={config}", stop, "-start=true")
+
+
+S2, S3, S4 = map(consul_server, ("s2", "s3", "s4"))
+MIGRATED_S3 = member("s3", role="node", svcmesh="1.11.0", svcmesh_server="1", counts="0:")
+
+
+@pytest.mark.usefixtures("waiting")
+@pytest.mark.parametrize("setting", [("bootstrap_expect", 3), ("bootstrap", True)])
+@pytest.mark.parametrize(
+    ("members", "voters", "count"),
+    [
+        pytest.param([], 1, "0 of 1", id="only server"),
+        pytest.param([S2, consul_server("s3", 4)], 3, "1 of 3", id="failed server"),
+        pytest.param([S2, MIGRATED_S3], 3, "1 of 3", id="migrated server"),
+        pytest.param([S2, S3], 2, "1 of 2", id="non-voter"),
+        pytest.param([S2, S3], 4, "2 of 4", id="half"),
+    ],
+)
+def test_consul_server_that_the_quorum_needs_is_left_running(
+    run, api, config, tmp_path, members, voters, count, setting
+):
+    result = migrate_server(run, api, config, members, voters, setting)
+    assert result.status == 1
+    assert f"Consul would lose its quorum, with {count} voters alive" in result.err
+    assert "set bootstrap_expect = 0 and bootstrap = false" in result.err
+    handover = Handover(tmp_path / "own")
+    assert (handover.go, handover.is_migrated) == (None, False)
+
+
+@pytest.mark.usefixtures("waiting")
+@pytest.mark.parametrize(
+    ("members", "voters"),
+    [
+        pytest.param([S2, S3], 3, id="three servers"),
+        pytest.param([S2, S3, S4, consul_server("s5", 4)], 5, id="one of five failed"),
+        pytest.param([member("h1", svcmesh_server="1", counts="2:svcmesh")], 3, id="after cutover"),
+    ],
+)
+def test_consul_server_that_can_be_spared_migrates_at_once(run, api, config, members, voters):
+    result = migrate_server(run, api, config, members, voters)
+    assert (result.status, result.out) == (0, "web-1 has been migrated to svcmesh\n")
+
+
+@pytest.mark.usefixtures("waiting")
+def test_consul_server_is_left_running_if_its_peers_cannot_be_listed(run, api, config, tmp_path):
+    result = migrate_server(run, api, config, [S2, S3], voters=None)
+    assert result.status == 1
+    assert "quorum cannot be checked: Unexpected response code: 403" in result.err
+    assert not Handover(tmp_path / "own").is_migrated
