@@ -85,6 +85,7 @@ def _migrate(context: HostContext, consul: ConsulProgram) -> int:
     if context.handover.is_migrated:
         pass
     elif context.is_vacant():
+        echo("Warning: Consul is stopped, so its services and settings are not compared", err=True)
         take_over_vacant_host(context)
     elif not check_preconditions(context).is_server:
         _migrate_now(context, consul)

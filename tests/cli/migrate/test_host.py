@@ -548,3 +548,14 @@ def test_consul_server_is_left_running_if_its_peers_cannot_be_listed(run, api, c
     assert result.status == 1
     assert "quorum cannot be checked: Unexpected response code: 403" in result.err
     assert not Handover(tmp_path / "own").is_migrated
+
+
+@pytest.mark.usefixtures("waiting")
+def test_migration_after_consul_was_stopped_warns_that_nothing_is_compared(
+    run, config, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("cli.commands.migrate.host_context.are_free", lambda _: True)
+    monkeypatch.setattr("cli.commands.migrate.migrate_host._await_takeover", lambda _: True)
+    result = run("migrate", "host", *flags(tmp_path, config))
+    assert result.status == 0
+    assert "Consul is stopped, so its services and settings are not compared" in result.err
