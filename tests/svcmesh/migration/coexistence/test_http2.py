@@ -19,7 +19,8 @@ from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.net.rpc import OutgoingTlsPolicy
 from tests.builders import new_consul_servers
-from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
+from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
+from tests.svcmesh.migration.coexistence.test_proxy import fine
 from tests.svcmesh.net.tls.certificates import make_certificate
 
 
@@ -177,3 +178,24 @@ async def test_server_without_http2_falls_back_to_http1(https: ssl.SSLContext) -
         answers = [asyncio.create_task(servers.send(one)) for one in WAITING]
         assert [(await one).body for one in answers] == [b"/a", b"/b"]
         servers.close()
+
+
+async def test_query_falls_back_to_http1_when_an_http2_server_is_replaced(https) -> None:
+    https.set_alpn_protocols(["h2"])
+    first, replacement = Server(), FakeConsul(fine)
+    loop = asyncio.get_running_loop()
+    listener = await loop.create_server(lambda: first, "127.0.0.1", 0, ssl=https)
+    port = listener.sockets[0].getsockname()[1]
+    servers = client_for(ConsulAddress("127.0.0.1", port, has_tls=True))
+    waiting = asyncio.create_task(servers.send(WAITING[0]))
+    await first.until_asked("/a")
+
+    listener.close()
+    https.set_alpn_protocols(["http/1.1"])
+    listener = await asyncio.start_server(replacement.serve, "127.0.0.1", port, ssl=https)
+    first.transport.abort()
+    # On the closed HTTP/2 connection, the retry would wait for the whole minute.
+    assert (await asyncio.wait_for(waiting, 30)).status == 200
+    servers.close()
+    listener.close()
+    await replacement.close()
