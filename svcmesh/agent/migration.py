@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from gossip.serf.events import Member, MemberStatus
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.agent.components import Component
 from svcmesh.agent.settings import node_record
@@ -18,6 +19,7 @@ from svcmesh.api.routes import LazyRoutes
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool
+from svcmesh.cluster.lan.tags import is_consul_server
 from svcmesh.cluster.wan.rpc import DatacenterRpc
 from svcmesh.cluster.wan.topology import DcPlace, all_places
 from svcmesh.config import AgentConfig
@@ -29,6 +31,8 @@ from svcmesh.queries.failover import QueryFailover
 from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.alias import CatalogNodes
 from svcmesh.services.definitions.optional_fields import locality_json
+from svcmesh.store.cutover.cutover_state import CUTOVER_TAG, INITIAL_STATE, CutoverState
+from svcmesh.store.state.cutover_component import CutoverPhase
 from svcmesh.store.store import ConsistentStore
 
 if TYPE_CHECKING:
@@ -200,6 +204,25 @@ def _create_coexistence(
         ActiveStore.CONSUL if at_start.consul.is_coexisting else ActiveStore.SVCMESH
     )
     return Coexistence(at_start, active_store, agent, tls.consul_policy, lan)
+
+
+def lacks_consul_servers(config: AgentConfig, servers: Sequence[Member]) -> bool:
+    """Return whether this is a client agent without `consul.servers` while Consul has the store.
+
+    Such an agent would use the svcmesh servers' store, which grants locks a second time and which
+    the cutover replaces. `servers` are the Consul and svcmesh servers in the LAN pool.
+    """
+    if config.server or config.consul.is_coexisting:
+        return False
+    if not any(
+        is_consul_server(one.tags) and one.status is not MemberStatus.LEFT for one in servers
+    ):
+        return False
+    own = [one.tags for one in servers if not is_consul_server(one.tags)]
+    if any(CUTOVER_TAG not in tags for tags in own):
+        return False  # That server has finished the migration, or never began one.
+    latest = max(map(CutoverState.of, own), default=INITIAL_STATE)
+    return latest.phase not in (CutoverPhase.SVCMESH, CutoverPhase.ROLLING_BACK)
 
 
 def cutover_routes(calls: "CutoverRpc | None") -> LazyRoutes:

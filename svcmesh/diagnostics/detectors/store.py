@@ -68,6 +68,8 @@ class StoreFacts(Struct, frozen=True):
     """The servers, and this agent, if they have an expired certificate."""
     client: str = ""
     """This agent's node name if it is a client agent."""
+    lacks_consul_servers: bool = False
+    """True if Consul's store is authoritative, but this agent has no `consul.servers`."""
 
 
 def store_problems(
@@ -77,6 +79,16 @@ def store_problems(
 
     Each problem blames the agents of the servers that it involves.
     """
+    if facts.lacks_consul_servers:
+        yield _STORE.problem(
+            Severity.OUTAGE,
+            "is still on the Consul servers: keys, sessions and locks are unavailable here",
+            "Set consul.servers on this agent, and restart it. Until then, its lookups can also "
+            "miss instances.",
+            summary="This agent has no consul.servers",
+            is_predicate=True,
+        )
+        return
     if facts.consul_outage is not None:
         yield _consul_outage_problem(facts.consul_outage, result_filter)
     if not facts.servers:

@@ -139,6 +139,9 @@ class FakeStoreParts:
     def known_servers(self) -> list[KnownServer]:
         return self.servers
 
+    def lacks_consul_servers(self) -> bool:
+        return False
+
     async def problems(self) -> Sequence[str]:
         return self.membership_problems
 

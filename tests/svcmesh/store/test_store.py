@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from gossip.serf.events import MemberStatus
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.token_sync import NOTHING
+from svcmesh.agent.diagnostics import store_facts
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.local_node import LocalNode
@@ -221,3 +222,28 @@ def test_agent_that_knows_no_server_gives_that_as_the_cause(
         await store.close()
 
     asyncio.run(scenario())
+
+
+async def test_client_without_consul_servers_sends_no_request_before_the_cutover(monkeypatch):
+    monkeypatch.setattr(LeaderWaitPolicy, "should_retry", lambda _: False)
+    node = LocalNode("n1", OUR_ID, "dc1", epoch=1, index_start=1, expects_peers=False)
+    catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
+    members = [member("s1", role="consul", svcmesh="1.11.0", id="s1", store="3:g")]
+    servers, calls, is_lacking = new_servers(lambda: members), Closed(policy=None), True
+    store = new_consistent_store(
+        OUR_ID, catalog, servers, calls, None, lacks_consul_servers=lambda: is_lacking
+    )
+    write = partial(store.service.write, KvSet("key", b"value", 0))
+    for request in (
+        write,
+        store.operator.health,
+        partial(store.snapshots.save, ConsistencyMode.STALE),
+    ):
+        with pytest.raises(SvcmeshError, match=r"set consul\.servers on this agent"):
+            await request()
+    assert (await store_facts(store, None)).lacks_consul_servers
+
+    is_lacking = False
+    with pytest.raises(SvcmeshError, match="our certificate has expired"):
+        await write()
+    await store.close()

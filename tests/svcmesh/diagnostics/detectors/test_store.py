@@ -139,3 +139,11 @@ def test_first_advice_without_a_leader_is_the_known_cause(disks, expiries, advic
     first = next(problems_of(facts, ResultFilter(EVERYTHING), lambda _: []))
     assert first.advice.startswith(advice)
     assert ("in seconds" in first.advice) == advice.startswith("All")
+
+
+@pytest.mark.parametrize(
+    ("servers", "has_leader"), [(SERVERS, True), (SERVERS, False), ([], False)]
+)
+def test_missing_consul_servers_setting_is_the_only_problem_of_the_store(servers, has_leader):
+    (message,) = messages(StoreFacts(servers, has_leader, lacks_consul_servers=True))
+    assert "Set consul.servers on this agent" in message
