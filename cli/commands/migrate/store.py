@@ -44,8 +44,8 @@ def store(
 
     Run this against any migrated agent, with a management token. If a precondition is not met, it
     is reported and nothing changes. Keys, sessions and their locks, ACLs, prepared queries and
-    external nodes are preserved in both directions. Requests are paused for a few seconds, but none
-    is rejected.
+    external nodes are preserved in both directions. Requests are paused for a few seconds. They can
+    fail only on the Consul servers' hosts, whose agents are replaced.
 
     First start `svcmesh migrate host` (or `svcmesh migrate host -back`) on each Consul server's
     host. It waits, and stops or starts the Consul server at the right moment. Do not start a Consul
