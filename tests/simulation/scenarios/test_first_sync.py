@@ -95,6 +95,28 @@ def test_restarted_agent_does_not_take_a_rumor_for_the_whole_cluster(cluster, na
 
 
 @slow
+def test_restarted_agent_that_has_heard_of_most_members_still_waits_for_a_member_list(cluster):
+    _, restarted, *talkers = cluster.start("s1 c1 c2 c3 c4", **WEB)
+    cluster.advance(10)
+    restarted.kill()
+    cluster.isolate(restarted, traffic=TCP)
+    restarted.start()
+    for _ in range(2):
+        for talker in talkers:
+            if talker.name not in restarted.members():
+                talker.pause()
+                cluster.advance(3)
+                talker.resume()  # It refutes a suspicion.
+                cluster.advance(0.5)
+    cluster.advance(2)
+    assert restarted.http("GET", "status/ready").status != 200
+    assert restarted.members() == ["c1", "c2", "c3", "c4"]
+    assert restarted.dns("s1.node", "A") == SERVFAIL
+    cluster.heal()
+    assert first_answers(cluster, [restarted], within_s=15) == [5]
+
+
+@slow
 def test_search_passes_over_a_namesake_in_another_cluster(cluster):
     s1, c1, c2 = cluster.start("s1 c1 c2", **WEB)
     cluster.advance(3)
