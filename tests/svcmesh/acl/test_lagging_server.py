@@ -1,4 +1,4 @@
-"""A restarted server guards its keyring while a leader may know of revoked tokens."""
+"""A restarted server guards its keyring while a leader may have newer tokens."""
 
 import asyncio
 from base64 import b64encode
@@ -9,7 +9,14 @@ import pytest
 from gossip import KeyOperation
 from svcmesh.cluster.wan.wan_keys import KeyChange
 from tests.builders import new_acl_resolver
-from tests.svcmesh.acl.test_provisional_tokens import SECRET, UNRELATED, call_rpc, restarted_agent
+from tests.svcmesh.acl.test_provisional_tokens import (
+    SECRET,
+    UNRELATED,
+    Write,
+    call_rpc,
+    restarted_agent,
+    status_of,
+)
 from tests.svcmesh.api.direct import DirectApi, now
 from tests.svcmesh.store.restarted import RestartedServer, create, delete
 from tests.virtual import in_virtual_time
@@ -80,6 +87,17 @@ async def test_keyring_works_once_the_leader_is_silent_or_if_acls_are_not_enforc
         began_at = now()
         assert await send(agent, kind) == "done"
         assert now() - began_at == pytest.approx(wait_s, abs=0.1)
+
+
+@in_virtual_time
+async def test_other_requests_do_not_wait():
+    async with restarted_agent() as (server, agent):
+        hear_leader_briefly(server)
+        began_at = now()
+        assert await status_of(agent, lambda: asyncio.sleep(0), method="PUT") == 200
+        methods = Write.handled_by(AsyncMock(return_value="done"))
+        assert await call_rpc(agent, methods, Write()) == "done"
+        assert now() == began_at
 
 
 @in_virtual_time
