@@ -167,11 +167,12 @@ async def test_each_change_to_a_possibly_hidden_result_is_logged(
     result: Any = [{"Key": "a"}] if "key" in watch else {"web": []}
     api.services = result
     async with watching(api, f"{watch} {WEBHOOK}"):
-        for services in {}, result, {}:
+        # The handler runs for both kinds of empty result, but they are one event.
+        for services in {}, [], result, {}:
             await api.received.get()
             await api.change(services)
         await api.received.get()
-    assert caplog.text.count("is empty: ACLs") == count
+    assert caplog.text.count(" is empty: ") == count
 
 
 async def test_undelivered_events_are_sent_with_the_next_event(

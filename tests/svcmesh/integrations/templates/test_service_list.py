@@ -83,3 +83,16 @@ async def test_names_are_kept_while_another_datacenters_server_has_no_peers(tmp_
         # The local agent has synced, which says nothing about the server that responds.
         assert await template.render(ALONE, "consul") == "consul web"
         assert await template.render(CONNECTED, "consul") == "consul"
+
+
+@in_virtual_time
+async def test_other_results_are_rendered_as_they_are(tmp_path):
+    agent, job = (
+        Agent(nodes=[{"Node": "n1", "Address": ""}]),
+        Job(tmp_path / "in", tmp_path / "out"),
+    )
+    agent.is_alone = True
+    job.source.write_text("{{ nodes()[0].name }}")
+    async with asyncio.timeout(60):
+        assert await new_template_runner(agent, [job], wait_s=0).run_once()
+    assert job.target.read_text() == "n1"
