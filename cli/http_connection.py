@@ -11,7 +11,7 @@ from typing import IO, TYPE_CHECKING, Final
 
 from svcmesh import USER_AGENT
 from svcmesh.lib.golang.formats import join_host_port
-from svcmesh.lib.system import tune
+from svcmesh.lib.system import enable_keepalive, tune
 from svcmesh.net.api_connection import ApiConnection
 from svcmesh.net.http_response import InvalidResponseError, ResponseReader
 
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 CHUNK_BYTES: Final = 256 * 1024
 HEADER_BYTES_MAX: Final = 1024 * 1024
+KEEPALIVE_PROBES: Final = 120
+"""Enough for a network outage of 20 minutes. A rebooted host resets the connection at the first."""
 
 
 class Response:
@@ -110,6 +112,8 @@ class Connection:
             return
         self._socket = socket.create_connection((access.host, access.port), self._timeout_s)
         tune(self._socket, socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        # A blocking query sends nothing for minutes, so it would not notice a lost connection.
+        enable_keepalive(self._socket, idle_s=30, interval_s=10, probes=KEEPALIVE_PROBES)
         if self._tls is not None:
             name = access.tls.server_name or access.host
             self._socket = self._tls.wrap_socket(self._socket, server_hostname=name)

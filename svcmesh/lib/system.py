@@ -77,10 +77,11 @@ def tune(sock: socket.socket, level: int, option: int, value: int) -> None:
 
 def enable_keepalive(sock: socket.socket, *, idle_s: int, interval_s: int, probes: int) -> None:
     tune(sock, socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    # Before Windows 10 1709, which includes Server 2016, only the system's timing is available.
     if TCP_KEEPIDLE:
         tune(sock, socket.IPPROTO_TCP, TCP_KEEPIDLE, idle_s)
-    tune(sock, socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval_s)
-    tune(sock, socket.IPPROTO_TCP, socket.TCP_KEEPCNT, probes)
+        tune(sock, socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval_s)
+        tune(sock, socket.IPPROTO_TCP, socket.TCP_KEEPCNT, probes)
 
 
 def set_user_timeout(sock: socket.socket, timeout_s: int) -> None:

@@ -9,7 +9,8 @@ import pytest
 from cli.client import Client
 from cli.commands.monitor import monitor
 from cli.errors import ApiError, CommandError
-from cli.http_connection import HEADER_BYTES_MAX
+from cli.http_connection import HEADER_BYTES_MAX, Connection
+from svcmesh.lib import system
 from svcmesh.net.api_connection import resolve_api_connection
 
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -84,3 +85,35 @@ def test_monitor_says_that_the_agent_has_ended_if_the_stream_breaks(capsys):
         monitor.main([f"-http-addr={client._access.base_url}"], standalone_mode=False)
     assert "Remote side ended the monitor!" in caught.value.text
     assert capsys.readouterr().out == "one\n"
+
+
+@pytest.fixture
+def opened_socket(monkeypatch):
+    """Yield a function that opens a `Connection`, and returns its socket."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        host, port = server.getsockname()
+        with socket.create_connection((host, port)) as connected:
+            monkeypatch.setattr(socket, "create_connection", lambda *_: connected)
+
+            def open_connection():
+                Connection(resolve_api_connection(f"{host}:{port}", environ={}), 30).open()
+                return connected
+
+            yield open_connection
+
+
+def test_idle_connection_is_probed_after_30_seconds_and_survives_a_long_outage(opened_socket):
+    sock = opened_socket()
+    idle_s, interval_s, probes = (
+        sock.getsockopt(socket.IPPROTO_TCP, option)
+        for option in (system.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT)
+    )
+    assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+    assert (idle_s, interval_s, interval_s * probes) == (30, 10, 20 * 60)
+
+
+def test_connection_opens_on_a_system_without_keepalive_timing(opened_socket, monkeypatch):
+    monkeypatch.setattr(system, "TCP_KEEPIDLE", 0)
+    for name in "TCP_KEEPINTVL", "TCP_KEEPCNT":
+        monkeypatch.delattr(socket, name)
+    assert opened_socket().getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
