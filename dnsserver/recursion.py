@@ -164,7 +164,8 @@ class Recursors:
         self._cache: RecursorCache | None = None
         if config.addresses:
             # Preload dnslib in a thread, because importing it would block the event loop.
-            Thread(target=import_module, args=("dnslib",), daemon=True).start()
+            with suppress(RuntimeError):  # If no thread can start, the first use imports it.
+                Thread(target=import_module, args=("dnslib",), daemon=True).start()
 
     @property
     def config(self) -> RecursorConfig:

@@ -10,7 +10,7 @@ from svcmesh.agent.reloading import CurrentConfig, Reloading
 from svcmesh.config import AgentConfig
 from svcmesh.config.stamps import Stamps, take_stamps, tls_paths
 from svcmesh.errors import ConfigError
-from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.threads import ThreadLimitError, in_thread
 from svcmesh.lib.phrases import join_truncated
 
 logger = logging.getLogger("agent")
@@ -41,7 +41,10 @@ async def reload_on_change(
     stable_polls = 0
     while True:
         await asyncio.sleep(poll_s)
-        before, seen = seen, await in_thread(partial(stamps, current.config))
+        try:
+            before, seen = seen, await in_thread(partial(stamps, current.config))
+        except ThreadLimitError:
+            continue
         stable_polls = stable_polls + 1 if seen == before else 0
         # Ignore paths that the configuration no longer refers to.
         old = {stamp for path in seen for stamp in known.get(path, ())}

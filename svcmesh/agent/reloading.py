@@ -12,7 +12,7 @@ from svcmesh.config.reloading import Reload
 from svcmesh.config.settings.agent import SETTINGS
 from svcmesh.diagnostics.detectors.config import ConfigFacts
 from svcmesh.errors import ConfigError
-from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.threads import ThreadLimitError, in_thread
 from svcmesh.lib.loop.time_slicing import TimeSlicer
 
 logger = logging.getLogger("agent")
@@ -72,7 +72,7 @@ class Reloading:
         With `is_retry`, a repeat of the previous error is neither logged nor counted.
 
         Raises:
-            ConfigError: The new configuration is invalid. Nothing has changed.
+            ConfigError: The new configuration is invalid or cannot be read. Nothing has changed.
         """
         # Serialize reloads, so that the most recently read configuration wins.
         async with self.lock:
@@ -80,9 +80,7 @@ class Reloading:
 
     async def _reload(self, *, is_retry: bool) -> Reload:
         try:
-            # Files may be on slow disks, and large.
-            result = await in_thread(partial(self._read, self._current.config))
-            result = replace(result, files=tuple(await self._apply_files(result.config)))
+            result = await self._read_and_apply_files()
         except ConfigError as error:
             if is_retry and str(error) == self._last_error:
                 raise
@@ -106,6 +104,14 @@ class Reloading:
             if slices.should_pause:
                 await slices.pause()
         return result
+
+    async def _read_and_apply_files(self) -> Reload:
+        try:
+            # Files may be on slow disks, and large.
+            result = await in_thread(partial(self._read, self._current.config))
+            return replace(result, files=tuple(await self._apply_files(result.config)))
+        except ThreadLimitError as error:
+            raise ConfigError(str(error)) from error
 
     @property
     def _needs_restart(self) -> tuple[str, ...]:

@@ -22,7 +22,7 @@ from svcmesh.lib.disk.config_dir import list_config_files
 from svcmesh.lib.disk.durable import fsync_directory, replace_file
 from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
 from svcmesh.lib.golang.formats import os_reason
-from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.threads import ThreadLimitError, in_thread
 from svcmesh.net.rpc.security import server_names
 from svcmesh.net.tls.certificate import Certificate
 from svcmesh.net.tls.contexts import TlsMaterial
@@ -75,7 +75,7 @@ class ServerCertificate:
                     if self._is_unused:
                         rpc.apply_tls(config, await rpc.prepare(config))
                     self.ca, self._is_unused = ca, False
-                except ConfigError as error:
+                except (ConfigError, ThreadLimitError) as error:
                     self._report(str(error))
 
     def _refresh(self, config: AgentConfig) -> "ClusterCa | None":

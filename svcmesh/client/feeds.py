@@ -206,7 +206,8 @@ class Feed:
     async def _load(self) -> None:
         cached = self._inherited
         if cached is None and self._cache_file is not None:
-            cached = await asyncio.to_thread(self._cache_file.load)
+            with suppress(RuntimeError):  # No thread can start. Continue without the cache.
+                cached = await asyncio.to_thread(self._cache_file.load)
         if cached is not None:
             self.picker.update(cached.instances)
             self.picker.update_freshness(Freshness(True, cached.saved_utc, None))
@@ -238,8 +239,9 @@ class Feed:
             self._has_response.set()
             if self._cache_file is not None and instances != saved:
                 save = self._cache_file.save
-                if await asyncio.to_thread(save, instances, saved_utc=now_utc):
-                    saved = instances
+                with suppress(RuntimeError):  # No thread can start. The next response is saved.
+                    if await asyncio.to_thread(save, instances, saved_utc=now_utc):
+                        saved = instances
 
     def _mark_stale(self, failure: ClientError | None) -> None:
         as_of_utc = self.picker.freshness.as_of_utc

@@ -14,6 +14,7 @@ from svcmesh.net.api_connection import ApiConnection
 from tests.cli.conftest import Run, StubApi
 from tests.cli.test_backup_directory import back_up, files, write_snapshot
 from tests.patience import DEADLINE_S, until
+from tests.task_limit import at_task_limit
 
 
 def test_failed_command_is_retried_with_the_same_file(
@@ -128,3 +129,24 @@ def test_lock_key_loses_one_leading_slash(
     monkeypatch.setattr(snapshot_agent, "_run", record)
     run("snapshot", "agent", f"-local-path={tmp_path}", "-lock-key=/backups/lock")
     assert keys == ["backups/lock"]
+
+
+async def test_backup_is_saved_once_after_attempts_that_could_start_no_thread(
+    tmp_path, monkeypatch
+):
+    saved, lost = [], asyncio.Event()
+    monkeypatch.setattr(snapshot_agent, "RETRY_S", 0.01)
+    monkeypatch.setattr(
+        snapshot_agent, "save_archive", lambda _, name: saved.append(write_snapshot(name))
+    )
+    directory = BackupDirectory(tmp_path, lock_key="lock", writer="host")
+    job = snapshot_agent.Job(directory, interval_s=3600, retained=2, command=[])
+    with at_task_limit() as start:
+        saving = asyncio.create_task(
+            snapshot_agent.save_periodically(job, Client(ApiConnection()), lost)
+        )
+        await until(lambda: start.call_count > 2 or saving.done())
+    await until(lambda: directory.last_backup() or saving.done())
+    lost.set()
+    await saving
+    assert len(saved) == 1

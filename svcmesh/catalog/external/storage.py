@@ -29,7 +29,7 @@ from svcmesh.errors import StorageError
 from svcmesh.lib.lineage import are_unrelated
 from svcmesh.lib.loop.gc_tuning import GcDisabled, freezing_new_objects
 from svcmesh.lib.loop.tasks import BackgroundTasks
-from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.threads import ThreadLimitError, in_thread
 from svcmesh.lib.loop.time_slicing import run_sliced
 
 logger = logging.getLogger("agent.catalog")
@@ -95,7 +95,8 @@ class ExternalStorage:
         await self._tasks.cancel_all()
         await self.file.close()
         if not self.file.has_unsaved:
-            await in_thread(partial(self._recovery.record_clean_stop, self._journal))
+            with suppress(ThreadLimitError):  # The next start is then like one after a crash.
+                await in_thread(partial(self._recovery.record_clean_stop, self._journal))
 
     def finish_restoring(self) -> None:
         """Restore the remaining records without yielding to the event loop."""

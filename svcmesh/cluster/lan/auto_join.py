@@ -21,7 +21,7 @@ from svcmesh.lib.files import CREDENTIAL_FILE, read_limited
 from svcmesh.lib.golang.formats import PORT_MAX, join_host_port
 from svcmesh.lib.loop.children import managed_child, read_tail, send_input
 from svcmesh.lib.loop.sandbox import with_sandbox_hint
-from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.threads import ThreadLimitError, in_thread
 
 logger = logging.getLogger("agent.join")
 
@@ -118,7 +118,7 @@ async def find_addresses(places: Sequence[str]) -> tuple[list[str], str]:
                     found += await _query_ec2(instances)
                 case Pods() as pods:
                     found += await in_thread(partial(_query_kubernetes, pods))
-        except (ConfigError, JoinError) as error:
+        except (ConfigError, JoinError, ThreadLimitError) as error:
             problems.append(str(error))
     if problems and not found:
         raise JoinError("; ".join(problems))

@@ -26,7 +26,7 @@ from svcmesh.integrations.kubernetes.objects import (
     decode_untrusted,
 )
 from svcmesh.lib.files import CREDENTIAL_FILE, format_size, read_limited
-from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.threads import ThreadLimitError, in_thread
 from svcmesh.lib.loop.time_slicing import TimeSlicer
 from svcmesh.lib.phrases import replace_unprintable
 from svcmesh.lib.text_decoding import decode_text, with_line_feeds
@@ -215,7 +215,10 @@ class ApiClient:
         total_s: float | None,
         accept: str = _JSON,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        self._token, tls = await in_thread(self._read_credentials)
+        try:
+            self._token, tls = await in_thread(self._read_credentials)
+        except ThreadLimitError as error:
+            raise ApiError(str(error)) from None
         if self._session is None:
             # A reused connection could have died silently, and would not notice a new CA.
             self._session = aiohttp.ClientSession(

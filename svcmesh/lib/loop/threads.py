@@ -3,6 +3,9 @@
 The event loop's default executor has only a few threads, and the process cannot exit until they
 finish. A call that hangs there delays other work and blocks shutdown. Use the default executor only
 for CPU-bound work.
+
+At a limit on tasks, such as systemd's `TasksMax`, no thread can start. The functions here then
+raise `ThreadLimitError`, which periodic work must treat as a temporary failure.
 """
 
 import asyncio
@@ -11,6 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextlib import contextmanager
 from importlib import import_module
 from queue import SimpleQueue
 from typing import Any, Final, TypeVar
@@ -20,6 +24,27 @@ T = TypeVar("T")
 SLOW_STEP_S: Final = 0.08
 """A step of a few milliseconds takes this long only in a process that is short of CPU time."""
 PAUSE_S: Final = 0.4
+
+
+class ThreadLimitError(OSError):
+    """No thread could be started, so the call has not run. A later attempt may succeed.
+
+    It is an `OSError`, like the failure of `fork` at the same limit, so code that retries after an
+    I/O error needs no further case.
+    """
+
+    def __init__(self) -> None:
+        super().__init__(reason := "cannot start a thread: the limit on tasks or memory is reached")
+        self.strerror = reason
+
+
+@contextmanager
+def starting_thread() -> Iterator[None]:
+    """Turn the `RuntimeError` that Python raises if no thread can start into `ThreadLimitError`."""
+    try:
+        yield
+    except RuntimeError as error:
+        raise ThreadLimitError from error
 
 
 async def in_thread(call: Callable[[], T]) -> T:
@@ -48,7 +73,8 @@ class WorkerThread:
         """
         if self._jobs is None:
             jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-            threading.Thread(target=_work, args=[jobs], name=self._name, daemon=True).start()
+            with starting_thread():
+                threading.Thread(target=_work, args=[jobs], name=self._name, daemon=True).start()
             self._jobs = jobs
         return await _run_with(self._jobs.put, call)
 
@@ -99,7 +125,8 @@ def prefetch(values: Iterator[T]) -> Iterator[T]:
 
 
 def _start_thread(job: Callable[[], None]) -> None:
-    threading.Thread(target=job, name="in_thread", daemon=True).start()
+    with starting_thread():
+        threading.Thread(target=job, name="in_thread", daemon=True).start()
 
 
 async def _run_with(start: Callable[[Callable[[], None]], None], call: Callable[[], T]) -> T:
@@ -132,4 +159,10 @@ async def import_in_thread(name: str) -> Any:  # noqa: ANN401 -- a module
     # Python lists a module before its code has run, and marks it until then.
     if (module := sys.modules.get(name)) and not getattr(module.__spec__, "_initializing", False):
         return module
-    return await asyncio.to_thread(import_module, name)
+    try:
+        with starting_thread():
+            imported = asyncio.get_running_loop().run_in_executor(None, import_module, name)
+    except ThreadLimitError:
+        # Blocking the event loop once is better than ending the work that needs the module.
+        return import_module(name)
+    return await imported

@@ -9,6 +9,7 @@ from gossip import LoopMonitor
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.lib.installation import RESTART_NEEDED, is_caused_by_missing_files
 from svcmesh.lib.loop.tasks import cancel_and_wait
+from svcmesh.lib.loop.threads import ThreadLimitError
 from svcmesh.lib.loop.timer import DeadlineTimer
 from svcmesh.lib.system import descriptor_limit
 from svcmesh.services.checks.table import (
@@ -148,6 +149,6 @@ async def run_probe(
         output = probe.timed_out(timeout_s)
         if context.partial_output:
             output += f"\n\n{context.partial_output.decode('utf-8', 'replace')}"
-    except ProbeError as error:
+    except (ProbeError, ThreadLimitError) as error:
         output = str(error)
     return ProbeResult(HealthStatus.CRITICAL, output)

@@ -17,7 +17,7 @@ from typing import Final, Generic, TypeVar
 
 from svcmesh.lib.files import SYSTEM_FILE, read_limited
 from svcmesh.lib.loop.tasks import detach
-from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.threads import ThreadLimitError, in_thread
 
 FRESH_S: Final = 5.0
 """How long a lookup result is used before it is refreshed."""
@@ -116,8 +116,10 @@ class _CachedLookup(Generic[T]):
 
 
 def _is_temporary_failure(error: BaseException | None) -> bool:
-    """Return whether `error` is a temporary resolver failure rather than an unknown name."""
-    return isinstance(error, socket.gaierror) and error.errno == socket.EAI_AGAIN
+    """Return whether `error` is a temporary failure of the lookup rather than an unknown name."""
+    if isinstance(error, socket.gaierror):
+        return error.errno == socket.EAI_AGAIN
+    return isinstance(error, ThreadLimitError)
 
 
 def _resolve(host: str) -> Addresses:

@@ -13,7 +13,7 @@ from functools import partial
 from typing import BinaryIO, Final
 
 from svcmesh.lib.loop.children import KILL_WAIT_S, managed_child, read_tail, require_children
-from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.threads import ThreadLimitError, in_thread
 from svcmesh.lib.process_groups import kill_session
 from svcmesh.services.probes.kind import Probe, ProbeContext
 from svcmesh.services.probes.script import ScriptProbe
@@ -45,7 +45,7 @@ async def run_script(probe: ScriptProbe, context: ProbeContext) -> tuple[int, in
             return await process.wait(), total_bytes
         except asyncio.CancelledError:
             # Without a thread, or if `/proc` blocks, `managed_child` still kills the group.
-            with suppress(RuntimeError, TimeoutError):
+            with suppress(ThreadLimitError, TimeoutError):
                 await asyncio.wait_for(in_thread(partial(kill_session, process.pid)), KILL_WAIT_S)
             raise
 

@@ -15,13 +15,14 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
 from typing import Final
 
 from svcmesh.errors import StorageError
 from svcmesh.lib.loop.callbacks import resolve_future
-from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.loop.threads import ThreadLimitError, in_thread
 from svcmesh.raft.effects import Save
 from svcmesh.raft.types import HardState, LogEntry, SaveToken
 from svcmesh.store.log.disk import MemoryDisk, RaftDisk, replace_entries
@@ -119,6 +120,7 @@ class RaftWriter:
 
         Raises:
             StorageError: The job failed with a disk error.
+            ThreadLimitError: A concurrent job could not start.
         """
         if not in_order:
             self._concurrent_count += 1
@@ -149,11 +151,12 @@ class RaftWriter:
         """Finish the queued writes and stop the writer thread.
 
         If a write fails, it is not retried and the remaining writes are dropped. Return False if
-        the thread is still running after `CLOSE_S`.
+        the thread is still running after `CLOSE_S`. At the limit on tasks, this does not wait.
         """
         self._is_closing.set()
         self._submit(None)
-        await in_thread(partial(self._thread.join, CLOSE_S))
+        with suppress(ThreadLimitError):
+            await in_thread(partial(self._thread.join, CLOSE_S))
         if self._watch is not None:
             self._watch.cancel()
         return not self._thread.is_alive()

@@ -30,6 +30,7 @@ class Process:
         self.sockets, self.threads, self.signal_handlers = {}, set(), {}
         self.started_at, self.ended_at = scheduler.now, None
         self.is_alive, self.is_paused = True, False
+        self.is_at_task_limit = False
         self.exit_code = None
         """Negative after a fatal signal, as in `subprocess`."""
         self.wakeups_while_paused = []
@@ -76,6 +77,8 @@ class Thread:
         self._ended = WaitQueue()
 
     def start(self):
+        if self.process.is_at_task_limit:
+            raise RuntimeError("can't start new thread")
         self.process.threads.add(self)
         self.wake()
 

@@ -10,7 +10,9 @@ from svcmesh.agent import address_change
 from svcmesh.agent.address_change import AddressMonitor, new_address
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.interfaces import InterfaceAddress
+from tests.patience import until
 from tests.svcmesh.config.hosts import on_interface
+from tests.task_limit import at_task_limit
 
 LOOPBACK = on_interface("lo", "127.0.0.1/8", "loopback")
 
@@ -130,3 +132,14 @@ def test_lost_ipv6_address_is_reported_but_a_floating_tagged_address_is_not(monk
     monitor = AddressMonitor(lambda: config)
     here -= {"10.0.0.9", "fd00::2"}
     assert "no longer has the address fd00::2. " in monitor.failures()["advertise_addr"]
+
+
+async def test_monitor_continues_after_no_thread_could_start(monkeypatch):
+    monkeypatch.setattr(address_change, "POLL_S", 0.01)
+    monkeypatch.setattr(address_change, "new_address", lambda *_: "10.0.0.3")
+    config = started(LOOPBACK)
+    with at_task_limit() as start:
+        waiting = asyncio.create_task(AddressMonitor(lambda: config).wait_for_change())
+        await until(lambda: start.call_count > 2 or waiting.done())
+    assert not waiting.done()
+    await waiting

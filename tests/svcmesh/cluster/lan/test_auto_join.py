@@ -16,6 +16,7 @@ from svcmesh.cluster.lan import auto_join
 from svcmesh.cluster.lan.auto_join import find_addresses
 from svcmesh.errors import JoinError
 from tests.svcmesh.net.tls.certificates import make_certificate
+from tests.task_limit import at_task_limit
 
 
 def found(*places: str) -> list[str]:
@@ -188,3 +189,15 @@ def test_program_that_hangs_times_out(monkeypatch):
 
 def test_empty_list_is_not_an_error():
     assert found() == []
+
+
+def test_kubernetes_provider_fails_with_a_join_error_if_no_thread_can_start():
+    with at_task_limit(), pytest.raises(JoinError, match="cannot start a thread"):
+        found("provider=k8s")
+
+
+def test_program_fails_with_a_join_error_if_no_thread_can_wait_for_it(monkeypatch):
+    refusal = Mock(side_effect=RuntimeError("can't start new thread"))
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", refusal)
+    with pytest.raises(JoinError, match="echo: cannot start a thread"):
+        found("exec=echo 10.0.0.1")

@@ -17,6 +17,7 @@ from tests.gossip.driver.pool import open_descriptors
 from tests.patience import until
 from tests.svcmesh.integrations.kubernetes.objects import Json, service
 from tests.svcmesh.net.tls.authorities import Issuer
+from tests.task_limit import at_task_limit
 
 TOKEN = "the.secret.token"
 
@@ -219,4 +220,9 @@ async def test_unusable_credential_file_is_named(server: Server) -> None:
         await server.watch()
     server.token_file.unlink()
     with pytest.raises(ApiError, match=r"kubernetes\.token_file: .*: No such file"):
+        await server.watch()
+
+
+async def test_request_fails_with_an_api_error_if_no_thread_can_start(server):
+    with at_task_limit(), pytest.raises(ApiError, match="cannot start a thread"):
         await server.watch()

@@ -3,10 +3,13 @@
 import asyncio
 import threading
 
+import pytest
+
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import RETRY_S, GroupCommitter
 from tests.patience import until
+from tests.task_limit import at_task_limit
 from tests.virtual import run
 
 
@@ -80,3 +83,18 @@ def test_failing_file_is_retried_once_per_interval_and_not_after_shutdown():
         assert data_dir.attempts[-3:] == [["small"], ["large"], "clean stop"]
 
     run(main())
+
+
+async def test_write_fails_and_is_repeated_if_its_thread_cannot_start():
+    disk = GroupCommitter(data_dir := RecordingDir())
+    with at_task_limit(), pytest.raises(StorageError, match="cannot start a thread"):
+        await disk.save({"a": b"1"})
+    await disk.close()
+    assert data_dir.attempts == [["a"], "clean stop"]
+
+
+async def test_close_records_no_clean_stop_if_its_thread_cannot_start():
+    disk = GroupCommitter(data_dir := RecordingDir())
+    with at_task_limit():
+        await disk.close()
+    assert data_dir.attempts == []

@@ -11,6 +11,7 @@ import pytest
 from svcmesh.lib.loop import threads
 from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.lib.loop.threads import WorkerThread, import_in_thread, in_thread, prefetch
+from tests.task_limit import at_task_limit
 
 
 async def test_result_and_exception_are_propagated() -> None:
@@ -123,3 +124,21 @@ def test_computation_pauses_only_after_a_slow_step(monkeypatch):
         now += step_s
         pacer.end_step()
     assert pauses == [0.25]
+
+
+async def test_call_fails_with_an_os_error_until_a_thread_can_start():
+    worker, calls = threads.WorkerThread("test"), []
+    for run in in_thread, worker.run:
+        with at_task_limit(), pytest.raises(OSError, match="cannot start a thread") as raised:
+            await run(lambda: calls.append("refused"))
+        assert raised.value.strerror == str(raised.value)
+        await run(lambda: calls.append("run"))
+    worker.close()
+    assert calls == ["run", "run"]
+
+
+async def test_module_is_imported_although_no_thread_can_start(monkeypatch):
+    monkeypatch.delitem(sys.modules, "colorsys", raising=False)
+    with at_task_limit() as start:
+        assert (await threads.import_in_thread("colorsys")).__name__ == "colorsys"
+    assert start.called
