@@ -8,7 +8,7 @@ from svcmesh.acl.join_tokens import JoinRole, agent_accessor
 from svcmesh.acl.records import ANONYMOUS
 
 from ...client import Client, ForbiddenError, NotFoundError
-from ...errors import ApiError, CommandError
+from ...errors import ApiError
 from .host import State
 from .progress import NotYetError, keep_trying
 from .temporary_agent import TemporaryAgent
