@@ -111,3 +111,27 @@ async def test_index_of_a_later_write_without_keys_does_not_go_back(follower):
     store.apply(store.index + 1, encode_command(RestoreBegin("id"), wall_ms=1))
     follower.index = store.index
     assert (await follower.poll(), follower.index) == ([], store.index)
+
+
+@in_virtual_time
+async def test_index_from_another_store_is_lowered_at_once(follower):
+    follower.index += 100
+    assert (await follower.poll(), follower.index) == ([], follower.server.store.index)
+    assert asyncio.get_running_loop().time() == 0
+
+
+@in_virtual_time
+@pytest.mark.parametrize("steps", range(8))
+async def test_change_around_the_scan_of_a_large_prefix_ends_the_wait(steps, monkeypatch):
+    monkeypatch.setattr(keys, "HISTORY_CHANGES_MAX", HISTORY)
+    monkeypatch.setattr(keys, "KEYS_PER_STEP", 1)
+    follower = Follower(is_exact=False)
+    follower.server.write("app/b", b"")
+    follower.index = follower.server.store.index
+    follower.write_others(2 * HISTORY)
+    poll = asyncio.create_task(follower.poll())
+    for _ in range(steps):
+        await asyncio.sleep(0)
+    follower.server.write("app/a", b"second")
+    assert await poll in (None, [b"second"])
+    assert asyncio.get_running_loop().time() == 0
