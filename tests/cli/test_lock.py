@@ -100,6 +100,19 @@ def test_pass_stdin_forwards_standard_input(agent: AgentThread) -> None:
     assert command.communicate("for the child", timeout=DEADLINE_S) == ("for the child", "")
 
 
+@pytest.mark.slow
+def test_child_that_shares_the_terminal_is_terminated(agent: AgentThread) -> None:
+    line = [sys.executable, "-m", "svcmesh_cli", "lock", "-pass-stdin", "lk/test", "exec cat"]
+    keyboard, terminal = (os.fdopen(one, "r+b", buffering=0) for one in os.openpty())
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    with terminal, subprocess.Popen(line, stdin=terminal, text=True, **pipes) as command, keyboard:
+        keyboard.write(b"typed\n")
+        assert command.stdout.readline() == "typed\n"
+        command.terminate()
+        _, err = command.communicate(timeout=DEADLINE_S)
+    assert err == "Error running handler: signal: terminated\n"
+
+
 def test_waiting_for_a_held_lock_times_out(agent: AgentThread, run: Run) -> None:
     async def hold() -> None:
         agent.fake.write(HELD, flags=3304740253564472344, session="another")
