@@ -40,12 +40,11 @@ class DeferredResolver:
         """Wait for the data that a pending query needs, and return the encoded response."""
         try:
             return await self._complete(pending)
-        except asyncio.CancelledError as error:
+        except asyncio.CancelledError:
+            # If only something that the directory awaited was canceled, the client still waits.
             task = asyncio.current_task()
-            if task is not None and not task.cancelling():
-                # The directory has awaited something that was canceled. The client still waits.
-                self._report(error)
-            elif not self._is_giving_up:
+            assert task is not None
+            if task.cancelling() and not self._is_giving_up:
                 raise
         except Exception as error:
             self._report(error)
@@ -58,7 +57,7 @@ class DeferredResolver:
         self._report(error)
         return self._responder.fail(decode_query_untrusted(packet))
 
-    def _report(self, error: BaseException) -> None:
+    def _report(self, error: Exception) -> None:
         """Pass `error` to the event loop's exception handler, unless one was passed recently."""
         loop = asyncio.get_running_loop()
         if loop.time() - self._reported_at >= REPORT_INTERVAL_S:

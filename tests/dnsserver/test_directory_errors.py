@@ -66,10 +66,10 @@ async def over_tcp(address, packets):
 @pytest.mark.parametrize("ask", [over_udp, over_tcp])
 @pytest.mark.parametrize("responses_per_s", [0, 1000])
 @pytest.mark.parametrize(
-    ("name", "error"),
-    [("raises", KeyError), ("raises-later", KeyError), ("awaits-canceled", asyncio.CancelledError)],
+    ("name", "reported"),
+    [("raises", [KeyError]), ("raises-later", [KeyError]), ("awaits-canceled", [])],
 )
-async def test_exception_fails_only_its_own_query(ask, responses_per_s, name, error):
+async def test_exception_fails_only_its_own_query(ask, responses_per_s, name, reported):
     reports, limits = record_reports(), ServerLimits(responses_per_s=responses_per_s)
     async with DnsServer(FaultyDirectory(), DnsConfig(), limits=limits) as server:
         await server.start([LOOPBACK])
@@ -80,7 +80,7 @@ async def test_exception_fails_only_its_own_query(ask, responses_per_s, name, er
         ("web", "NOERROR"),
         ("web", "NOERROR"),
     ]
-    assert reports == [error]
+    assert reports == reported
 
 
 @in_virtual_time
