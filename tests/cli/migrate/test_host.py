@@ -540,6 +540,7 @@ def test_consul_server_that_the_quorum_needs_is_left_running(
 def test_consul_server_that_can_be_spared_migrates_at_once(run, api, config, members, voters):
     result = migrate_server(run, api, config, members, voters)
     assert (result.status, result.out) == (0, "web-1 has been migrated to svcmesh\n")
+    assert Handover(config.parent / "own").is_migrated
 
 
 @pytest.mark.usefixtures("waiting")

@@ -246,4 +246,6 @@ async def test_client_without_consul_servers_sends_no_request_before_the_cutover
     is_lacking = False
     with pytest.raises(SvcmeshError, match="our certificate has expired"):
         await write()
+    with pytest.raises(SvcmeshError, match=r"^(?!.*consul\.servers)"):
+        await store.snapshots.save(ConsistencyMode.STALE)
     await store.close()
