@@ -236,11 +236,12 @@ def test_journal_that_is_older_than_the_snapshot_is_imported_with_a_warning(s1, 
 
 
 def test_failed_restore_shows_the_temporary_agents_log(s1, r1):
-    s1.http("kv/large", os.urandom(200_000).hex())
+    for number in range(4):
+        s1.http(f"kv/{number}", os.urandom(200_000).hex())
     back_up(s1)
     stop(s1.agent)
     r1.data.parent.mkdir()
-    with small_disk(r1.data):
+    with small_disk(r1.data, "size=1m"):
         failed = r1.try_init("", *FLAGS)
     assert "Cannot load backup.snap" in failed.stderr
     assert "No space left on device" in failed.stderr
