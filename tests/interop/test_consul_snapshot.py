@@ -34,7 +34,8 @@ def hold_lock(consul: Host, *, has_acls: bool) -> str:
 
 def follow_commands(terminal: Terminal, server: Host, *, has_acls: bool) -> None:
     """Run the section's commands with this test's paths, addresses and secrets."""
-    names = {"/etc/svcmesh.d": str(server.etc), "10.0.0.1": CONSUL_ADDRESS, "consul ": f"{CONSUL} "}
+    save = f"{CONSUL} snapshot save -http-addr={CONSUL_ADDRESS}:8500"
+    names = {"/etc/svcmesh.d": str(server.etc), "consul snapshot save": save}
     alternative = "svcmesh acl bootstrap" if has_acls else "echo"
     for step in steps(PAGES["migration.md"], "Migrate with a snapshot"):
         command = step.command
