@@ -1,12 +1,13 @@
 """Whether `init -restore` installs or imports the journal that `-records` names."""
 
 import os
+from types import SimpleNamespace
 
 import pytest
 
 from cli.commands.init.host import Host
 from cli.commands.init.restore.errors import UnusableFileError
-from cli.commands.init.restore.records import SavedRecords, read_journal
+from cli.commands.init.restore.records import SavedRecords, read_journal, read_records_untrusted
 from svcmesh.catalog.records import Kind, NodeRecord, QueryRecord
 from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.catalog.replica.external.hlc import COUNTER_BITS
@@ -56,6 +57,16 @@ def test_journal_of_the_same_cluster_is_current_with_all_records_or_a_later_writ
 ):
     journal = compare(written_ms, {node("a"): BODY, node("b"): BODY}, **options)
     assert (journal.is_current, journal.has_records) == (is_current, bool(written_ms))
+
+
+@pytest.mark.parametrize(
+    ("snapshot_id", "saved_ms", "bodies"),
+    [(f"2-17-{SAVED_MS}", SAVED_MS, {node("a"): BODY}), ("2-17", None, None)],
+)
+def test_snapshot_may_lack_its_time_and_its_records(snapshot_id, saved_ms, bodies):
+    meta = SimpleNamespace(id=snapshot_id, cluster_id="old")
+    saved = read_records_untrusted(SimpleNamespace(meta=meta, external_records=lambda: bodies))
+    assert saved == SavedRecords(bodies=bodies or {}, cluster_id="old", saved_ms=saved_ms)
 
 
 def test_journal_of_another_cluster_is_refused(compare):
