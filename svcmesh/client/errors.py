@@ -1,5 +1,11 @@
-"""Exceptions raised by the client library."""
+"""Exceptions raised by the client library.
 
+`pickle` and Celery send an exception to another process as its type and its `args`, so
+`type(error)(*error.args)` must give an equal error. Where `args` has only the message, the
+constructor therefore also accepts that message.
+"""
+
+import re
 from collections.abc import Sequence
 
 from svcmesh.errors import ClientError as ClientError
@@ -27,7 +33,10 @@ class LockBusyError(DeadlineExceededError):
 class RequestRefusedError(ClientError):
     """The agent responded with an HTTP error. `status` is the code and `text` the message."""
 
-    def __init__(self, status: int, text: str) -> None:
+    def __init__(self, status: int | str, text: str = "") -> None:
+        if isinstance(status, str):
+            code, _, rest = status.partition(": ")
+            status, text = int(code), text or rest
         super().__init__(f"{status}: {text}" if text else str(status))
         self.status, self.text = status, text
 
@@ -43,9 +52,17 @@ class TransactionError(RequestRefusedError):
     `errors` has the position and the error message of each operation that failed.
     """
 
-    def __init__(self, errors: Sequence[tuple[int, str]]) -> None:
+    def __init__(self, errors: Sequence[tuple[int, str]] | str) -> None:
+        if isinstance(errors, str):
+            errors = _parse_failed_operations(errors)
         super().__init__(409, "; ".join(f"operation {at}: {what}" for at, what in errors))
         self.errors = tuple(errors)
+
+
+def _parse_failed_operations(message: str) -> list[tuple[int, str]]:
+    """Return the `errors` of the `TransactionError` that has this message."""
+    _, *parts = re.split(r"(?:^409:|;) operation (-?\d+): ", message)
+    return [(int(at), what) for at, what in zip(parts[::2], parts[1::2], strict=True)]
 
 
 class OutcomeUnknownError(ClientError):
