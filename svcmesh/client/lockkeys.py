@@ -58,12 +58,18 @@ class LockKeys(Protocol):
         The key is deleted only if `removes` is true and no other session holds the lock.
         """
 
+    def use_transport(self, transport: Transport) -> None:
+        """Send all further requests through `transport`."""
+
 
 class Kv:
     """The KV store requests that locks use."""
 
     def __init__(self, transport: Transport, *, timeout_s: float) -> None:
         self._transport, self._timeout_s = transport, timeout_s
+
+    def use_transport(self, transport: Transport) -> None:
+        self._transport = transport
 
     async def read(
         self, key: str, *, recurse: bool = False, index: int = 0, wait_s: float = 0.0
@@ -111,6 +117,9 @@ class MutexKey:
     def __init__(self, kv: Kv, key: str, value: bytes = b"") -> None:
         self.path = key
         self._kv, self._value = kv, value
+
+    def use_transport(self, transport: Transport) -> None:
+        self._kv.use_transport(transport)
 
     async def attempt(self, session: str) -> Attempt:
         """Try once to acquire the key for `session`.
@@ -161,6 +170,9 @@ class SemaphoreKeys:
         self.path = join_key(prefix, LOCK_NAME)
         self._prefix = self.path.removesuffix(LOCK_NAME)
         self._kv, self._limit, self._value = kv, limit, value
+
+    def use_transport(self, transport: Transport) -> None:
+        self._kv.use_transport(transport)
 
     async def attempt(self, session: str) -> Attempt:
         """Create the session's contender key, then join the holders if a slot is free.

@@ -46,6 +46,9 @@ MONITOR_PAUSE_S: Final = 1.0
 RELEASE_RETRY_S_MAX: Final = 1.0
 """Maximum backoff between release attempts. It is short because other contenders are waiting."""
 
+LATE_RELEASE_S: Final = 2.0
+"""How long to try to release a lock after its client was closed."""
+
 
 def clock_s() -> float:
     """Return monotonic seconds, including time spent suspended where the OS supports it.
@@ -182,6 +185,8 @@ class Lock:
 
     async def __aexit__(self, _: object, error: object, *__: object) -> None:
         """Release the lock. If the agent is unreachable, the lock expires with the session TTL.
+
+        This also works after the client was closed.
 
         Raises:
             LockLostError: The lock was lost before exit, and no other exception is propagating.
@@ -375,12 +380,25 @@ class Lock:
             return
         try:
             async with asyncio.timeout(self._timeout_s):
-                await self._release()
+                try:
+                    await self._release()
+                except ClientClosedError:
+                    await self._release_after_close()
         except (ClientError, TimeoutError) as error:
-            reason = self.failure if isinstance(error, TimeoutError) else error
+            reason = (self.failure or "no response") if isinstance(error, TimeoutError) else error
             logger.warning(
                 "cannot release lock %s; it expires with the session TTL: %s", self.key, reason
             )
+
+    async def _release_after_close(self) -> None:
+        """Release the lock over a new connection, because the client has closed its own."""
+        self._transport = Transport(self._transport.access)
+        self._keys.use_transport(self._transport)
+        try:
+            async with asyncio.timeout(LATE_RELEASE_S):
+                await self._release()
+        finally:
+            await self._transport.close()
 
     async def _release(self) -> None:
         """Release the lock and destroy the session, retrying after transient errors."""

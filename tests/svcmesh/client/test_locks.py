@@ -12,6 +12,7 @@ import pytest
 
 from svcmesh.client import (
     AsyncClient,
+    ClientConfig,
     DeadlineExceededError,
     Lock,
     LockBusyError,
@@ -24,7 +25,7 @@ from svcmesh.client import (
 from svcmesh.client.lockkeys import MUTEX_FLAGS, Attempt, Kv, MutexKey
 from svcmesh.client.transport import Transport
 from svcmesh.net.api_connection import resolve_api_connection
-from tests.patience import until
+from tests.patience import DEADLINE_S, until
 from tests.svcmesh.client.fakes import EAGER, FakeAgent, agent_and_client
 from tests.virtual import run
 
@@ -361,3 +362,25 @@ def test_unanswered_or_slow_renewals_do_not_lose_the_lock(delays_s):
         assert asyncio.all_tasks() == {asyncio.current_task()}
 
     run(scenario())
+
+
+@pytest.mark.parametrize("is_semaphore", [False, True])
+async def test_lock_of_a_closed_client_is_released_when_its_block_ends(is_semaphore):
+    async with agent_and_client() as (agent, client):
+        lock = await (client.semaphore("k", 1) if is_semaphore else client.lock("k")).__aenter__()
+        await client.close()
+        assert (lock.is_held, len(agent.sessions)) == (False, 1)
+        with pytest.raises(LockLostError, match="closed"):
+            await lock.__aexit__(None, None)
+        assert agent.sessions == {}
+
+
+async def test_release_after_close_gives_up_before_the_timeout_of_a_call(monkeypatch, caplog):
+    monkeypatch.setattr("svcmesh.client.locks.LATE_RELEASE_S", 0.05)
+    async with agent_and_client(ClientConfig(timeout_s=3600)) as (agent, client):
+        lock = await client.lock("k").__aenter__()
+        await client.close()
+        agent.refusals["/v1/kv/"] = 500
+        async with asyncio.timeout(DEADLINE_S):
+            await lock.__aexit__(None, ValueError())
+    assert "cannot release lock k" in caplog.text
