@@ -47,6 +47,10 @@ class PerProcess(Generic[T]):
         """Return this process's value, or None if it has not been created."""
         return self._values.get(this_process())
 
+    def pop(self) -> T | None:
+        """Like `peek`, but also forget the value, so that `get` creates a new one."""
+        return self._values.pop(this_process(), None)
+
 
 def unseeded_random() -> Random:
     """Return a generator that is seeded again after a fork, so that workers choose differently."""

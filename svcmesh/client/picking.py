@@ -137,7 +137,7 @@ class Picker:
         self._clock, self._rng = clock, checked_rng(rng)
         self._policy, self._service = ByTarget(checked_policy(policy), self._rng), service
         self._interruption, self._acl_warning = interruption, acl_warning
-        self._lock = PerProcess(threads.new_lock)
+        self._lock = PerProcess(threads.new_reentrant_lock)
         self._records: dict[tuple[str, str], _Record] = {}
         self._rtts_s: Mapping[str, float] = {}
         self._freshness = Freshness(is_stale=True, as_of_utc=None, failure=None)

@@ -14,14 +14,9 @@ import sys
 import threading
 import warnings
 from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from functools import partial
 from importlib import import_module
-from typing import Any, Final, ParamSpec, Protocol, TypeVar
-
-T = TypeVar("T")
-P = ParamSpec("P")
+from typing import Any, Final, Protocol
 
 _UWSGI_WITHOUT_THREADS: Final = (
     "uWSGI runs no threads between requests, so the svcmesh client's heartbeats, watches and lock "
@@ -34,18 +29,109 @@ class Signal(Protocol):
 
     def set(self) -> None: ...
 
-    def wait(self) -> object: ...
+    def wait(self, timeout_s: float | None = None) -> None: ...
+
+
+class Latch:
+    """A signal that blocks the whole thread, even under gevent. Several threads can wait for it.
+
+    `threading.Event.set` needs a lock that the waiting thread holds at times, possibly while it
+    runs a signal handler. Setting a latch never waits.
+    """
+
+    def __init__(self) -> None:
+        self.is_set = False
+        self._gate = new_lock()
+        self._gate.acquire()
+
+    def set(self) -> None:
+        self.is_set = True
+        with suppress(RuntimeError):  # The gate is already open.
+            self._gate.release()
+
+    def wait(self, timeout_s: float | None = None) -> None:
+        if not self.is_set and self._gate.acquire(timeout=-1 if timeout_s is None else timeout_s):
+            self.set()  # lets the next waiting thread pass
+
+
+class Waiters:
+    """The callers that are waiting for one thread. None keeps waiting once the thread has ended."""
+
+    def __init__(self) -> None:
+        self._signals: set[Signal] = set()
+        self._has_ended = False
+
+    def wait(self, signal: Signal, timeout_s: float | None = None) -> None:
+        """Wait until `signal` is set, the thread has ended, or `timeout_s` has passed."""
+        try:
+            self._signals.add(signal)
+            if not self._has_ended:
+                signal.wait(timeout_s)
+        finally:
+            self._signals.discard(signal)
+
+    def release_all(self) -> None:
+        """Record that the thread has ended."""
+        self._has_ended = True
+        for signal in self._signals.copy():
+            signal.set()
+
+
+class Hub:
+    """gevent's own event loop in one thread, which runs while all its greenlets are waiting.
+
+    That thread must call `create` and `destroy`. Without gevent, the methods do nothing.
+    """
+
+    def __init__(self) -> None:
+        self._hub: Any = None
+        self._lock = new_reentrant_lock()
+
+    def create(self) -> None:
+        if uses_gevent():
+            self._hub = import_module("gevent").get_hub()
+
+    def call_soon(self, function: Callable[[], None]) -> None:
+        """Schedule a call in the hub, from any thread."""
+        with self._lock:
+            if self._hub is not None:
+                self._hub.loop.run_callback_threadsafe(function)
+
+    def destroy(self) -> None:
+        with self._lock:
+            hub, self._hub = self._hub, None
+        if hub is not None:
+            hub.destroy(destroy_loop=True)
+            # gevent can leave the hub's greenlet suspended. It would then refer to the frames of
+            # this thread forever, and so to the whole client.
+            hub.throw()
 
 
 def new_signal() -> Signal:
     """Return a signal. Under gevent, other greenlets keep running while one waits for it."""
-    return _GeventSignal() if uses_gevent() else threading.Event()
+    if uses_gevent():
+        gevent = import_module("gevent")
+        # A signal handler can run in gevent's hub, which cannot switch to another greenlet to wait.
+        if gevent.getcurrent() is not (hub := gevent.get_hub()):
+            return _GeventSignal(hub)
+    return Latch()
 
 
 def new_lock() -> threading.Lock:
     """Return a lock that blocks the whole thread. Do not wait for I/O while holding it."""
     lock: threading.Lock = _original("allocate_lock")() if uses_gevent() else threading.Lock()
     return lock
+
+
+def new_reentrant_lock() -> "threading.RLock":
+    """Like `new_lock`, but a signal handler can take it while the interrupted code holds it."""
+    lock: threading.RLock = _original("RLock")() if uses_gevent() else threading.RLock()
+    return lock
+
+
+def thread_id() -> int:
+    """Return a number that identifies the calling thread, and is the same in all its greenlets."""
+    return int(_original("get_ident")()) if uses_gevent() else threading.get_ident()
 
 
 def start_thread(function: Callable[[], None], name: str) -> Callable[[], None]:
@@ -56,30 +142,25 @@ def start_thread(function: Callable[[], None], name: str) -> Callable[[], None]:
         thread = threading.Thread(target=function, name=name, daemon=True)
         thread.start()
         return thread.join
-    running = new_lock()
-    running.acquire()
+    ended = Latch()
 
     def run() -> None:
         try:
             function()
         finally:
-            import_module("gevent").get_hub().destroy(destroy_loop=True)
-            running.release()
-
-    def join() -> None:
-        with running:
-            pass
+            ended.set()
 
     _original("start_new_thread")(run, ())
-    return join
+    return ended.wait
 
 
-def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Return an event loop for the calling thread, which must come from `start_thread`."""
-    loop = asyncio.new_event_loop()
-    if uses_gevent():
-        loop.set_default_executor(_GeventExecutor())
-    return loop
+def schedule(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) -> None:
+    """Schedule a call in `loop`, from any thread. If the loop is closed, do nothing."""
+    try:
+        loop.call_soon_threadsafe(function)
+    except RuntimeError:
+        if not loop.is_closed():  # A signal handler has raised it.
+            raise
 
 
 def uses_gevent() -> bool:
@@ -88,44 +169,19 @@ def uses_gevent() -> bool:
 
 
 def _original(name: str) -> Any:  # noqa: ANN401 -- gevent has no type information
-    return import_module("gevent.monkey").get_original("_thread", name)
+    return sys.modules["gevent.monkey"].get_original("_thread", name)
 
 
 class _GeventSignal:
-    def __init__(self) -> None:
-        self._loop = import_module("gevent").get_hub().loop
+    def __init__(self, hub: Any) -> None:  # noqa: ANN401 -- as above
+        self._loop = hub.loop
         self._event = import_module("gevent.event").Event()
 
     def set(self) -> None:
         self._loop.run_callback_threadsafe(self._event.set)
 
-    def wait(self) -> None:
+    def wait(self, timeout_s: float | None = None) -> None:
         # Without an active watcher, gevent takes a wait for another thread to be a deadlock.
         with self._loop.async_() as watcher:
             watcher.start(lambda: None)
-            self._event.wait()
-
-
-class _GeventExecutor(ThreadPoolExecutor):
-    """Runs each name lookup or file operation of an event loop in a greenlet of its own.
-
-    The standard executor would leave idle greenlets in the loop's thread, and Python would wait
-    for them at exit.
-    """
-
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        future: Future[T] = Future()
-        future.set_running_or_notify_cancel()
-        loop = asyncio.get_running_loop()
-
-        def run() -> None:
-            try:
-                finish = partial(future.set_result, fn(*args, **kwargs))
-            except Exception as error:
-                finish = partial(future.set_exception, error)
-            # asyncio does not wake its loop for a future that is completed in the loop's thread.
-            with suppress(RuntimeError):  # The loop is closed.
-                loop.call_soon_threadsafe(finish)
-
-        import_module("gevent").spawn(run)
-        return future
+            self._event.wait(timeout_s)

@@ -308,9 +308,9 @@ def test_loop_thread_pauses_at_exit_under_gevent_until_it_is_needed(agent: Agent
 def test_child_does_not_wait_for_its_parents_loop_thread_at_exit(agent: AgentThread) -> None:
     program = f"""
         import signal
-        from svcmesh.client import loop_thread
+        from svcmesh.client import exit_pause
 
-        loop_thread.PAUSE_WAIT_S = 3600
+        exit_pause.PAUSE_WAIT_S = 3600
         assert client.services()
         in_child(lambda: signal.alarm({DEADLINE_S:.0f}))
     """

@@ -150,7 +150,7 @@ async def test_successful_request_that_does_not_block_is_not_repeated(method, qu
     await agent.stop()
 
 
-async def test_error_for_an_absent_agent_says_where_and_what_to_do(tmp_path):
+async def test_error_for_an_absent_agent_has_its_address_and_advice(tmp_path):
     agent = FakeAgent()
     await agent.start()
     await agent.stop()
