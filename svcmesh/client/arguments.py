@@ -4,13 +4,15 @@ Each function takes the parameter's name for its error message, and returns the 
 normal form. A wrong type raises `TypeError`, and a wrong value raises `ValueError`.
 """
 
+import inspect
 import math
 from collections.abc import Callable, Iterable, Mapping, Set
 from functools import wraps
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 T = TypeVar("T")
+P = ParamSpec("P")
 
 
 def wrong_type(name: str, expected: str, value: object) -> TypeError:
@@ -135,6 +137,25 @@ def check_fields(owner: object, **checks: Callable[[str, object], object]) -> No
     """Check the named fields of a frozen dataclass, and store their normal forms."""
     for name, check in checks.items():
         object.__setattr__(owner, name, check(name, getattr(owner, name)))
+
+
+def with_usage(usage: str) -> Callable[[Callable[P, T]], Callable[P, T]]:
+    """Return a decorator that adds `usage` to the error for arguments that do not fit a method."""
+
+    def decorate(method: Callable[P, T]) -> Callable[P, T]:
+        signature = inspect.signature(method)
+
+        @wraps(method)
+        def checked(*args: P.args, **named: P.kwargs) -> T:
+            try:
+                signature.bind(*args, **named)
+            except TypeError as error:
+                raise TypeError(f"{method.__name__}(): {error}; {usage}") from None
+            return method(*args, **named)
+
+        return checked
+
+    return decorate
 
 
 def field_aliases(**fields: str) -> Callable[[type[T]], type[T]]:

@@ -54,6 +54,33 @@ def test_lock_works_as_a_decorator(agent: AgentThread) -> None:
         assert (count_sessions(), count_sessions(), agent.fake.sessions) == (1, 1, {})
 
 
+async def coroutine():
+    pass
+
+
+def generator():
+    yield
+
+
+async def async_generator():
+    yield
+
+
+@pytest.mark.parametrize("function", [coroutine, generator, async_generator])
+def test_decorator_warns_if_it_cannot_cover_the_body(function) -> None:
+    with pytest.warns(RuntimeWarning, match=r"@lock\(\) ends before the body") as caught:
+        Client().lock("k")(function)
+    assert [warning.filename for warning in caught] == [__file__]
+
+
+def test_wrong_arguments_of_register_name_the_registration_class(agent: AgentThread) -> None:
+    message = r"^register\(\): .* 'port'; pass a Registration"
+    with Client(agent.fake.address) as client, pytest.raises(TypeError, match=message):
+        client.register("web", port=1).__enter__()
+    with pytest.raises(TypeError, match=message):
+        AsyncClient(agent.fake.address).register("web", port=1)
+
+
 def test_second_event_loop_gets_an_error_that_names_the_cause(agent: AgentThread) -> None:
     client = AsyncClient(agent.fake.address, config=EAGER)
 
