@@ -7,6 +7,7 @@ import pytest
 
 from svcmesh.net.api_connection import PREFIXES
 from svcmesh.testing.agent import DevAgent, dev_agent
+from svcmesh.testing.stray_requests import warn_of_stray_requests
 
 _CONNECTION_VARIABLES = tuple(
     prefix + name for prefix in PREFIXES for name in ("HTTP_", "CACERT", "CAPATH", "CLIENT_")
@@ -21,8 +22,11 @@ def svcmesh_config() -> str:
 
 @pytest.fixture
 def svcmesh_agent(svcmesh_config: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[DevAgent]:
-    """A new, empty agent. `Client()` and child processes use it, through the environment."""
-    with dev_agent(svcmesh_config) as agent:
+    """A new, empty agent. `Client()` and child processes use it, through the environment.
+
+    An earlier `Client()` keeps its address. If it reaches your own agent, the fixture warns.
+    """
+    with dev_agent(svcmesh_config) as agent, warn_of_stray_requests():
         for name in [name for name in os.environ if name.startswith(_CONNECTION_VARIABLES)]:
             monkeypatch.delenv(name)
         for name, value in agent.env.items():
