@@ -3,13 +3,16 @@
 Importing this module does not contact the agent. Each worker process connects on first use.
 """
 
+import os
 from urllib.request import urlopen
 
-from svcmesh.client import Client, Instance
+from svcmesh.client import Client, ClientConfig, Instance
 
 ATTEMPTS = 3
 
-client = Client()
+# With the cache, a worker that starts while the agent is down still knows the instances.
+# systemd sets this variable for a unit that has `CacheDirectory=`.
+client = Client(config=ClientConfig(cache_dir=os.environ.get("CACHE_DIRECTORY", "svcmesh-cache")))
 stock = client.picker("stock")
 
 

@@ -1,4 +1,4 @@
-"""Settings for `PYTHONUNBUFFERED=1 gunicorn shop:application`.
+"""Settings for `gunicorn shop:application`.
 
 A reload (SIGHUP) replaces all workers at once, so the master process holds the registration.
 The site gets traffic once /health responds. After SIGTERM, it leaves traffic, serves for another

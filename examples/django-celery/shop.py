@@ -1,4 +1,4 @@
-"""A Django site in one file. Run it with `PYTHONUNBUFFERED=1 gunicorn shop:application`."""
+"""A Django site in one file. Run it with `gunicorn shop:application`."""
 
 import os
 

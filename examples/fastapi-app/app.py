@@ -2,7 +2,7 @@
 
     pip install fastapi uvicorn gunicorn
     svcmesh agent -dev
-    uvicorn app:app --workers 4                 # or: PYTHONUNBUFFERED=1 gunicorn app:app
+    uvicorn app:app --workers 4                 # or: gunicorn app:app
     python ../client/service.py                 # the `hello` service; start several
 
     curl localhost:8000/hello

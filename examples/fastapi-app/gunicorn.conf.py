@@ -1,4 +1,4 @@
-"""Settings for `PYTHONUNBUFFERED=1 gunicorn app:app`.
+"""Settings for `gunicorn app:app`.
 
 A reload (SIGHUP) replaces all workers at once, so the master process also holds the registration.
 """

@@ -45,6 +45,7 @@ def client(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Client]:
     with dev_agent(timeout_s=PATIENCE_S) as agent, Client(agent.address) as subject:
         monkeypatch.delenv("PORT", raising=False)
         extra = {"CELERY_DIR": str(tmp_path), "PYTHONPATH": f"{EXAMPLE}:{tmp_path}"}
+        extra["CACHE_DIRECTORY"] = str(tmp_path / "cache")
         for name, value in (agent.env | extra).items():
             monkeypatch.setenv(name, value)
         yield subject
@@ -154,6 +155,16 @@ def test_call_to_a_dead_instance_is_retried_on_another(client: Client) -> None:
     calls = "import discovery; print({discovery.read_stock() for _ in range(4)})"
     with backend("alive") as alive, client.register(alive), client.register(dead):
         assert subprocess.check_output([sys.executable, "-c", calls]) == b"{'alive'}\n"
+
+
+def test_worker_that_starts_while_the_agent_is_down_knows_the_instances(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    worker = [sys.executable, "-c", "import discovery; print(discovery.read_stock())"]
+    with backend("alive") as alive, client.register(alive):
+        assert subprocess.check_output(worker) == b"alive\n"
+        monkeypatch.setenv("SVCMESH_HTTP_ADDR", f"127.0.0.1:{free_port()}")
+        assert subprocess.check_output(worker) == b"alive\n"
 
 
 def get_json(url: str) -> dict:
