@@ -81,7 +81,6 @@ class Host:
         command = ["gunicorn", "--no-control-socket"]  # which the hosts would share
         if server == "gunicorn":
             files = {"app.py": WSGI_APP, "gunicorn.conf.py": recipe[0]}
-            self._environment += re.findall(r"^Environment=(.*)", recipe[1], re.MULTILINE)
         elif server == "uvicorn":
             files = {"app.py": recipe[0] + ASGI_ROUTE}
             command = ["uvicorn", f"--host={address}", "--no-access-log"]
