@@ -137,7 +137,7 @@ async def test_blocking_query_is_read_again_only_if_its_token_was_rotated(tmp_pa
     await agent.stop()
 
 
-@pytest.mark.parametrize(("method", "query"), [("PUT", [("index", "1")]), ("GET", [])])
+@pytest.mark.parametrize(("method", "query"), [("PUT", [("index", "1")]), ("GET", [("stale", "")])])
 async def test_successful_request_that_does_not_block_is_not_repeated(method, query):
     agent = FakeAgent()
     await agent.start()
