@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from collections.abc import Callable, Set
-from functools import partial
 from http import HTTPStatus
 from random import Random
 from typing import Any, Final, NamedTuple
@@ -103,7 +102,7 @@ class DependencyCache:
         if dependency not in self._tasks:
             self._tasks[dependency] = asyncio.create_task(self._follow(dependency))
             if dependency.path == SERVICES_PATH:
-                self._service_lists[dependency] = ServiceList(partial(self._has_synced, dependency))
+                self._service_lists[dependency] = ServiceList(self._has_synced)
         return self._known.get(dependency), dependency in self._known
 
     def retain_only(self, needed: Set[Dependency] = frozenset()) -> None:
@@ -154,10 +153,8 @@ class DependencyCache:
             self.failures.pop(dependency, None)
             self._set(dependency, value)
 
-    async def _has_synced(self, dependency: Dependency) -> bool:
-        """Return True if the agent that serves `dependency` confirms a sync since its start."""
-        if "dc" in dict(dependency.query):
-            return False  # The endpoint is not forwarded to other datacenters.
+    async def _has_synced(self) -> bool:
+        """Return True if the agent confirms a sync since its start."""
         try:
             await self._transport.get("/v1/status/ready", timeout_s=CALL_S)
         except ClientError:

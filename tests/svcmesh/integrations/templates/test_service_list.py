@@ -77,12 +77,11 @@ async def test_reload_neither_drops_kept_names_nor_keeps_local_ones(tmp_path):
 
 
 @in_virtual_time
-async def test_names_are_kept_while_another_datacenters_server_has_no_peers(tmp_path):
-    async with running_template(tmp_path, "services(dc='dc2')") as template:
-        await template.render(CONNECTED, "consul web")
-        # The local agent has synced, which says nothing about the server that responds.
-        assert await template.render(ALONE, "consul") == "consul web"
-        assert await template.render(CONNECTED, "consul") == "consul"
+async def test_list_that_names_the_local_datacenter_follows_the_same_rule(tmp_path):
+    async with running_template(tmp_path, "services(dc='dc1')") as template:
+        await template.render(CONNECTED, "old own web")
+        assert await template.render(ALONE, "own web") == "own web"
+        assert await template.render(RESTARTED, "own") == "own web"
 
 
 @in_virtual_time
