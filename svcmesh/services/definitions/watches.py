@@ -66,6 +66,8 @@ class WatchRequest(Struct, frozen=True):
     """
     is_event: bool = False
     """Whether the response is an event list, of which only new events go to the handler."""
+    is_often_empty: bool = False
+    """Whether an empty response is normal, and so no sign that ACLs have hidden results."""
 
 
 class ScriptHandler(Struct, frozen=True):
@@ -158,7 +160,8 @@ def _key(parameters: Parameters) -> WatchRequest:
     key = typed_key(parameters.text("key"))
     if not key:
         raise ConfigError("Must specify a single key to watch")
-    return WatchRequest(key_path(key), shape=_shape_pair)
+    # ACLs do not hide a single key, but deny the request.
+    return WatchRequest(key_path(key), shape=_shape_pair, is_often_empty=True)
 
 
 def _key_prefix(parameters: Parameters) -> WatchRequest:
@@ -188,12 +191,13 @@ def _checks(parameters: Parameters) -> WatchRequest:
         path = f"/v1/health/checks/{path_segment(service)}"
     else:
         path = f"/v1/health/state/{path_segment(state or 'any')}"
-    return WatchRequest(path, shape=_shape_checks)
+    return WatchRequest(path, shape=_shape_checks, is_often_empty=state in ("warning", "critical"))
 
 
 def _event(parameters: Parameters) -> WatchRequest:
     name = parameters.text("name")
-    return WatchRequest("/v1/event/list", (("name", name),) if name else (), is_event=True)
+    query = (("name", name),) if name else ()
+    return WatchRequest("/v1/event/list", query, is_event=True, is_often_empty=True)
 
 
 _TYPES: Final[Mapping[str, tuple[frozenset[str], Callable[[Parameters], WatchRequest]]]] = {

@@ -114,6 +114,7 @@ async def watching(api: FlakyApi, watch: str) -> AsyncIterator[Watches]:
     app = web.Application()
     app.router.add_get("/v1/catalog/services", api.answer)
     app.router.add_get("/v1/kv/a", api.answer)
+    app.router.add_get("/v1/health/state/{state}", api.answer)
     app.router.add_get("/v1/event/list", api.list_events)
     app.router.add_post("/", api.receive)
     runner = web.AppRunner(app, shutdown_timeout=0.1, handler_cancellation=True)
@@ -157,6 +158,9 @@ FILTERED = {"X-Consul-Results-Filtered-By-ACLs": "true", **DENIES}
         ('type = "services"', DENIES, 2),
         ('type = "services"', {}, 0),
         ('type = "key" key = "a"', DENIES, 0),
+        ('type = "checks"', DENIES, 2),
+        ('type = "checks" state = "critical"', DENIES, 0),
+        ('type = "checks" state = "critical" token = "t"', FILTERED, 2),
     ],
 )
 async def test_each_change_to_a_possibly_hidden_result_is_logged(
@@ -164,7 +168,7 @@ async def test_each_change_to_a_possibly_hidden_result_is_logged(
 ) -> None:
     api = FlakyApi()
     api.is_hook_down, api.headers = False, headers
-    result: Any = [{"Key": "a"}] if "key" in watch else {"web": []}
+    result: Any = {"web": []} if "services" in watch else [{"Key": "a"}]
     api.services = result
     async with watching(api, f"{watch} {WEBHOOK}"):
         # The handler runs for both kinds of empty result, but they are one event.
