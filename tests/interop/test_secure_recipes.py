@@ -25,8 +25,16 @@ node_prefix "" { policy = "read" }
 """
 
 SLOW_TLS_IMPORT = """
-import os, sys, time
+import asyncio, os, sys, time
 from svcmesh.client import fork_pause
+from svcmesh.client.transport import Transport
+
+# The first request starts only after `register` has returned.
+async def put_later(*args, put=Transport.put, **named):
+    await asyncio.sleep(0.1)
+    await put(*args, **named)
+
+Transport.put = put_later
 
 # gunicorn forks its first worker while the client's thread holds the lock of this import.
 def delay(event, arguments, master=os.getpid()):
