@@ -23,7 +23,9 @@ async def test_first_probe_without_a_thread_names_the_limit(source):
 
 async def test_script_that_times_out_is_killed_without_a_thread(tmp_path):
     started = tmp_path / "started"
-    script = ScriptProbe(("sh", "-c", f"touch {started}; exec sleep 600"))
+    # The output exceeds all buffers, so the file appears only once the probe is reading it.
+    command = f"head -c 2000000 /dev/zero; touch {started}; exec sleep 600"
+    script = ScriptProbe(("sh", "-c", command))
     probing = asyncio.create_task(probe(script, timeout_s=60))
     await until(started.exists)
     with at_task_limit() as start:
