@@ -203,6 +203,23 @@ async def test_program_that_failed_for_an_event_does_not_get_it_again(tmp_path: 
         assert seen.read_text().count('"a"') == 1
 
 
+async def test_program_that_cannot_be_waited_for_does_not_get_its_event_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def start_without_a_waiting_thread(*_: object, **__: object) -> None:
+        raise RuntimeError("can't start new thread")
+
+    api, seen = FlakyApi(), tmp_path / "seen"
+    await api.fire("a")
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", start_without_a_waiting_thread)
+    async with watching(api, f'type = "event" handler = "cat >>{seen}"') as watches:
+        await until(lambda: watches.failures)
+        monkeypatch.undo()
+        await api.fire("b")
+        await until(lambda: seen.exists() and '"b"' in seen.read_text())
+        assert '"a"' not in seen.read_text()
+
+
 async def test_failed_handler_names_the_sandbox(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SVCMESH_SANDBOX", "/relax.conf")
     async with watching(FlakyApi(), 'type = "services" handler = "false"') as watches:
