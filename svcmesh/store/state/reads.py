@@ -69,6 +69,13 @@ class Query(StoreRequest[Result], frozen=True):
         """
         return None
 
+    def without_cursor(self) -> Self:
+        """Return the query without the index after which it lists changes, if it has one.
+
+        Blocking queries that differ only in that index wait for the same change, and share it.
+        """
+        return self
+
     @classmethod
     def run_by(
         cls,
@@ -236,6 +243,9 @@ class KvChanges(_HistoryQuery[Change], frozen=True):
         _, changes = found.value
         is_advanced = changes == [] and found.index > self.index
         return structs.replace(self, index=found.index) if is_advanced else None
+
+    def without_cursor(self) -> Self:
+        return structs.replace(self, index=0)
 
 
 KeyRevision = tuple[int, Row | None, int, str]

@@ -70,6 +70,26 @@ async def test_other_keys_do_not_end_a_blocking_query_but_advance_its_index(foll
 
 
 @in_virtual_time
+async def test_followers_with_different_indexes_share_one_scan_of_the_history(
+    follower, monkeypatch
+):
+    polls = []
+    for _ in range(5):
+        polls.append(await follower.begin_poll())
+        follower.write_others(1)
+    scans, find_changes = [], keys.KeySpace.find_changes
+
+    def counted(self, *args, **named):
+        scans.append(args)
+        return find_changes(self, *args, **named)
+
+    monkeypatch.setattr(keys.KeySpace, "find_changes", counted)
+    follower.server.write("app/a", b"second")
+    assert await asyncio.gather(*polls) == [[b"second"]] * 5
+    assert len(scans) == 1
+
+
+@in_virtual_time
 async def test_query_from_before_the_history_blocks_and_gets_the_next_change(follower):
     # A server of 1.11.0 leaves a client with such an index.
     follower.write_others(2 * HISTORY)
