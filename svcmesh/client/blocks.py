@@ -48,10 +48,16 @@ class Block(Generic[T]):
         if not self._loop.can_wait:  # for example, when an unfinished generator is finalized
             self.abandon(error)
             return
+        context = cast(object, self._context)
+        was_held = isinstance(context, Lock) and context.is_held
         try:
             self._owner.run(self._leave_and_wait(error))
         except ClientClosedError:
             self._leave_after_close(error)
+        except LockLostError:
+            # Another thread may have closed the client just after the block had ended.
+            if not was_held:
+                raise
 
     def abandon(self, error: BaseException | None) -> None:
         """Leave in the background, if the context has been entered or is still being entered."""

@@ -116,6 +116,26 @@ def test_lock_is_released_at_the_end_of_its_block_and_not_by_close(agent, patch)
     assert agent.fake.sessions == {}
 
 
+@with_and_without_gevent
+def test_close_that_overtakes_the_end_of_a_block_reports_no_lost_lock(agent, patch):
+    program = """
+        from svcmesh.client import locks, loop_thread
+
+        locks.LATE_RELEASE_S = loop_thread.LATE_RELEASE_S = FOREVER
+        leave, transport = Lock.__aexit__, client._async()._transport
+
+        async def leave_after_close(*args):
+            await transport.close()
+            await leave(*args)
+
+        Lock.__aexit__ = leave_after_close
+        with client.lock("k"):
+            pass
+    """
+    run(agent, program, patch=patch)
+    assert agent.fake.sessions == {}
+
+
 def test_block_of_a_closed_client_ends_quietly_if_no_thread_can_start(agent):
     program = """
         def refuse(_):
