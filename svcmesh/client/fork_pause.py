@@ -76,6 +76,8 @@ class ForkPause:
         # The loop thread itself can fork, in a log handler.
         if threads.thread_id() == self._thread_id or self._exit_pause.is_active:
             return
+        if sys.is_finalizing():  # The loop thread can no longer run.
+            return
         paused = threads.Latch()
 
         def block_thread() -> None:

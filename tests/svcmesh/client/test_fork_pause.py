@@ -145,6 +145,15 @@ def test_fork_does_not_wait_for_a_loop_that_needs_the_lock_of_a_greenlet(agent):
     run(agent, program, PATCH)
 
 
+def test_fork_does_not_wait_while_the_interpreter_shuts_down(agent):
+    program = """
+        occupy(threads.Latch().wait)
+        fork_pause.FORK_WAIT_S, sys.is_finalizing = FOREVER, lambda: True
+        os._exit(fork())
+    """
+    run(agent, program, patch="")
+
+
 def test_fork_does_not_wait_for_a_thread_that_is_paused_for_the_exit(agent):
     program = """
         import atexit
