@@ -145,14 +145,15 @@ def _raise_in_frame(frame: FrameType, error: BaseException) -> None:
     function before the frame's next instruction. If that function raises an exception, the frame
     gets the exception, and Python turns tracing off for the thread, also that of a real debugger.
 
-    The alternatives are worse. A handler still runs while its signal is blocked, if the signal has
-    already arrived. An audit hook slows the whole program. A wrapper for `os.fork` is bypassed by
-    gevent and by `from os import fork`.
+    The alternatives are worse. Blocking signals during the hook does not help, because Python runs
+    a handler some time after its signal, which may have come just before. An audit hook slows the
+    whole program. A wrapper for `os.fork` is bypassed by gevent and by `from os import fork`.
     """
 
     def trace(*_: object) -> NoReturn:
         raise error
 
+    # Without `f_trace_opcodes`, Python would call `trace` only when the frame reaches a new line.
     frame.f_trace, frame.f_trace_opcodes = trace, True
     sys.settrace(lambda *_: None)  # turns tracing on, without tracing any other frame
 

@@ -96,8 +96,9 @@ class LoopThread:
 def _drop(loops: PerProcess["ClientLoop"], clients: PerProcess[AsyncClient]) -> None:
     """End the thread of a `LoopThread` that is being garbage collected.
 
-    In a reference cycle, `__del__` methods run after this function and may still use the client.
-    It is therefore not marked as closed, and its next call starts a new thread.
+    In a reference cycle, Python calls `weakref` callbacks such as this one before any `__del__`
+    method. Such a method may still use the client. The client is therefore not marked as closed,
+    and its next call starts a new thread.
     """
     if (loop := loops.pop()) is not None:
         clients.pop()
@@ -234,8 +235,9 @@ class ClientLoop:
         task.add_done_callback(self._finishing.discard)
 
     def _run_thread(self, ready: threads.Latch, errors: list[Exception]) -> None:
-        # A forked child never releases this frame, so `self.client` is not finalized there. That
-        # would remove the parent's connections from the epoll instance that both processes share.
+        # A forked child never frees the local variables of its parent's other threads, so `self`
+        # keeps the inherited client alive there. Otherwise the garbage collector would close its
+        # connections, and remove them from the epoll instance that the parent's loop also uses.
         with self._setup_lock:
             try:
                 if self.is_started:

@@ -102,8 +102,8 @@ class Hub:
             hub, self._hub = self._hub, None
         if hub is not None:
             hub.destroy(destroy_loop=True)
-            # gevent can leave the hub's greenlet suspended. It would then refer to the frames of
-            # this thread forever, and so to the whole client.
+            # The hub is a greenlet, which `destroy` can leave suspended. It would then keep this
+            # thread's local variables alive, and so the whole client. `throw` ends a greenlet.
             hub.throw()
 
 
