@@ -166,8 +166,8 @@ def assert_no_query_failed(loads: list[Load], log_folder: Path) -> None:
     for load in loads:
         host = load.host
         print(  # noqa: T201 -- the summary that `pytest -s` shows
-            f"{host.name}: {load.answer_count} DNS answers, {len(load.failed_queries)} failed "
-            f"queries, {len(load.keys)} keys, {len(load.services)} registrations; "
+            f"{host.name}: {load.answer_count} DNS answers, {len(load.keys)} keys, "
+            f"{len(load.services)} registrations; failed queries: {load.failed_queries}; "
             f"writes that failed outside its restart: {while_running(host, load.failed_writes)}"
         )
         assert "Traceback" not in host.journal(), f"see {log_folder}/{host.name}.log"
