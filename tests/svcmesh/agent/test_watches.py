@@ -172,7 +172,7 @@ async def test_each_change_to_a_possibly_hidden_result_is_logged(
     api.services = result
     async with watching(api, f"{watch} {WEBHOOK}"):
         # The handler runs for both kinds of empty result, but they are one event.
-        for services in {}, [], result, {}:
+        for services in {}, [], result, {}, result:
             await api.received.get()
             await api.change(services)
         await api.received.get()
