@@ -138,28 +138,39 @@ def test_port_check_is_not_counted_as_a_rejection() -> None:
     serve(scenario)
 
 
-def test_peer_that_never_reads_is_paused() -> None:
+def test_peer_that_never_reads_is_paused_and_then_dropped(monkeypatch) -> None:
+    bounds = RpcLimits(paused_bytes=100_000, unsent_bytes_max=2_000_000, stall_s=0.3)
+
     async def scenario(server: RpcServer, to: Address) -> None:
         _, writer = await asyncio.open_connection(*to)
         writer.transport.pause_reading()
         writer.write(HELLO)
         await until(lambda: server.connections)
-        peak_bytes = 0
-        for _ in range(5000):  # 100 MB, which is far more than the kernel buffers
-            writer.write(frame(0, 1, "echo", b"x" * 20_000, 60_000))
-            await asyncio.sleep(0)
+        (connection,) = server.connections
+        # Simulate time, or a slow machine could reach `stall_s` before the buffers are full.
+        loop = asyncio.get_running_loop()
+        now = loop.time()
+        monkeypatch.setattr(loop, "time", lambda: now)
+        peak_bytes, is_paused = 0, False
+        while not server.counters["dropped.stalled"]:
+            if writer.transport.get_write_buffer_size() < 1_000_000:
+                writer.write(frame(0, 1, "echo", b"x" * 20_000, 60_000))
+            else:
+                is_paused = True
             peak_bytes = max([peak_bytes, *(one.held_bytes for one in server.connections)])
-            if writer.transport.get_write_buffer_size() >= 1_000_000:
-                break
-        else:
-            pytest.fail("the server did not stop reading calls")
-        # The server packed few of the responses that it could not send, and discarded none.
+            # The server may pause in the middle of a frame, whose timeout could then expire first.
+            connection._cancel_timeout("frame-unfinished")
+            now += 0.0002
+            await asyncio.sleep(0)
+        monkeypatch.undo()
+        # The server stopped reading calls, and packed few of the responses that it could not send.
+        assert is_paused
         assert 0 < peak_bytes < 200_000
         assert server.counters["dropped.unsent"] == 0
-        assert len(server.connections) == 1
+        await until(lambda: not server.connections)
         writer.transport.abort()
 
-    serve(scenario, bounds=RpcLimits(paused_bytes=100_000, unsent_bytes_max=2_000_000))
+    serve(scenario, bounds=bounds)
 
 
 def test_peer_that_leaves_its_responses_unread_is_dropped_with_a_warning(caplog) -> None:
