@@ -35,10 +35,13 @@ FAST = GossipConfig(
     ),
     serf=SerfConfig(broadcast_timeout_s=1.0, leave_propagate_delay_s=0.1),
 )
-FAST_NO_CRASH_EVIDENCE = replace(FAST, swim=replace(FAST.swim, crash_evidence=False))
-"""Disables TCP reachability checks, so that tests can count streams."""
 PATIENT = replace(FAST, swim=replace(FAST.swim, probe_interval_s=2.0, probe_timeout_s=1.0))
 """For tests that expect no dropped message: a TCP ping that times out cuts its stream."""
+UDP_PROBES = replace(
+    PATIENT,
+    swim=replace(PATIENT.swim, tcp_pings=False, crash_evidence=False, push_pull_interval_s=0),
+)
+"""For tests that count streams: a member opens none by itself, even if an ack is late."""
 FAST_LABELLED = replace(FAST, pool=PoolConfig(label="pool"))
 
 

@@ -19,7 +19,7 @@ from gossip.wire import Progress, StreamDecoder, StreamEncoder, encode_message
 from gossip.wire.messages import Ack, ErrorReply, Ping, PushPull, StreamMessage, UserMessage
 from tests.gossip.driver.pool import (
     FAST,
-    FAST_NO_CRASH_EVIDENCE,
+    UDP_PROBES,
     Witness,
     open_descriptors,
     started,
@@ -129,7 +129,7 @@ async def test_a_silent_and_a_trickling_stream_are_closed_at_the_deadline() -> N
 
 
 async def test_connections_above_128_are_closed_and_the_member_keeps_working() -> None:
-    quiet = FAST_NO_CRASH_EVIDENCE
+    quiet = UDP_PROBES
     async with started("a", config=quiet) as a, started("b", config=quiet) as b:
         held = [socket.create_connection(a.gossip.address) for _ in range(140)]
         await until(lambda: a.gossip.counters["dropped.too-many-streams"] == 12)

@@ -25,8 +25,8 @@ from gossip import (
 from tests.gossip.driver.pool import (
     FAST,
     FAST_LABELLED,
-    FAST_NO_CRASH_EVIDENCE,
     PATIENT,
+    UDP_PROBES,
     Witness,
     open_descriptors,
     started,
@@ -118,7 +118,7 @@ async def test_changed_tags_reach_the_others() -> None:
 @pytest.mark.parametrize("size", [2, 1202, 1203, 1400, 70_000, 1_000_000])
 async def test_a_payload_of_any_size_arrives_unchanged(size: int) -> None:
     payload = (b"\x80" + bytes(range(256)) * 4000)[:size]
-    settings: dict[str, Any] = {"keys": [b"k" * 16], "config": FAST_NO_CRASH_EVIDENCE}
+    settings: dict[str, Any] = {"keys": [b"k" * 16], "config": UDP_PROBES}
     async with started("a", **settings) as a, started("b", **settings) as b:
         await b.gossip.join([a.where])
         await until(lambda: joined(a, b))
