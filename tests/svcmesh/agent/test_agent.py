@@ -1,6 +1,9 @@
+import asyncio
 import base64
 import json
 from pathlib import Path
+
+import pytest
 
 from svcmesh.agent.agent import Agent
 from svcmesh.catalog.records import HealthStatus
@@ -11,6 +14,24 @@ from svcmesh.lib.disk.data_dir import DataDir
 async def test_every_reloadable_setting_has_a_handler() -> None:
     agent = Agent(load_config({"dev": True}, []), DataDir(None))
     await agent.close()
+
+
+@pytest.mark.parametrize("is_server", [False, True])
+async def test_use_of_another_datacenter_during_shutdown_leaves_no_task(
+    is_server: bool, tmp_path: Path
+) -> None:
+    flags = {"server": is_server, "bind": "127.0.0.1", "data-dir": str(tmp_path)}
+    agent = Agent(load_config(flags, []), DataDir(None))
+
+    def use_datacenter() -> None:
+        """Start to watch dc2, as a lookup does that is still running when shutdown begins."""
+        agent.parts.remote.is_silent("dc2")
+        if agent.parts._peer_rpc is not None:
+            agent.parts._peer_rpc.is_silent("dc2")
+
+    agent.parts.components.add(close=use_datacenter)
+    await agent.close()
+    assert asyncio.all_tasks() == {asyncio.current_task()}
 
 
 async def test_changed_gossip_key_needs_a_restart_only_if_it_is_not_installed(
