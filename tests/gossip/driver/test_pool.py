@@ -122,14 +122,14 @@ async def test_a_payload_of_any_size_arrives_unchanged(size: int) -> None:
     async with started("a", **settings) as a, started("b", **settings) as b:
         await b.gossip.join([a.where])
         await until(lambda: joined(a, b))
-        streams_before = a.gossip.counters["streams_in"]
+        streams_before = b.gossip.counters["streams_out"]
         b.gossip.send_payload(MemberName("a"), payload)
         await until(lambda: a.of(UserPayloadReceived))
 
         (received,) = (e for e in a.events if isinstance(e, UserPayloadReceived))
         assert received.payload == payload
         # 29 bytes of encryption and the type byte go into a datagram of 1232 too.
-        by_stream = a.gossip.counters["streams_in"] > streams_before
+        by_stream = b.gossip.counters["streams_out"] > streams_before
         assert by_stream == (size > 1202)
 
 
