@@ -198,17 +198,17 @@ async def test_member_can_still_join_after_garbage_on_both_ports() -> None:
     descriptors = open_descriptors()
     async with started("a") as a, started("b") as b:
         sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        for sent in range(3000):
+        for sent in range(1, 3001):
             sock.sendto(mutated(), a.gossip.address)
-            if sent % 100 == 0:
-                await asyncio.sleep(0)
+            if sent % 50 == 0:
+                # A full socket buffer would discard the next datagrams.
+                await until(lambda sent=sent: a.gossip.counters["packets_in"] >= sent)
         sock.close()
         for _ in range(50):
             await talk(a, mutated())
         await b.gossip.join([a.where])
         await until(lambda: b.statuses().get("a") is not None and "b" in a.statuses())
 
-        assert a.gossip.counters["packets_in"] > 1000
         assert sum(n for key, n in a.gossip.counters.items() if key[:8] == "dropped.") > 500
     assert open_descriptors() == descriptors
 

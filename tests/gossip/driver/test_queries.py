@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
 
 import pytest
 
@@ -24,10 +25,12 @@ from gossip.driver.keys import KeyManager
 from gossip.serf.events import QueryId
 from gossip.wire import encode_serf
 from gossip.wire.messages import KeyResponse
-from tests.gossip.driver.pool import Witness, started
+from tests.gossip.driver.pool import PATIENT, Witness, started
 from tests.patience import until
 
 OLD, NEW = b"o" * 16, b"n" * 32
+PATIENT_QUERIES = replace(PATIENT, serf=replace(PATIENT.serf, query_timeout_mult=500))
+"""For tests that need every member's answer: no member seems to fail, and a query waits 10 s."""
 
 
 async def join_all(first: Witness, *others: Witness) -> None:
@@ -78,9 +81,13 @@ async def test_user_event_with_another_payload_type_is_rejected_without_effect(p
 
 async def test_only_matching_members_respond_to_a_query() -> None:
     async with (
-        started("a", host="127.0.0.1", keys=[OLD]) as a,
-        started("b", host="127.0.0.2", keys=[OLD], tags={"role": "db"}) as b,
-        started("c", host="127.0.0.3", keys=[OLD], tags={"role": "web"}) as c,
+        started("a", host="127.0.0.1", config=PATIENT_QUERIES, keys=[OLD]) as a,
+        started(
+            "b", host="127.0.0.2", config=PATIENT_QUERIES, keys=[OLD], tags={"role": "db"}
+        ) as b,
+        started(
+            "c", host="127.0.0.3", config=PATIENT_QUERIES, keys=[OLD], tags={"role": "web"}
+        ) as c,
     ):
         await join_all(a, b, c)
         for witness in (a, b, c):
@@ -121,9 +128,9 @@ async def test_keys_are_rotated_across_the_pool() -> None:
         saved.append([*keys])
 
     async with (
-        started("a", host="127.0.0.1", keys=[OLD], save_keys=save) as a,
-        started("b", host="127.0.0.2", keys=[OLD]) as b,
-        started("c", host="127.0.0.3", keys=[OLD]) as c,
+        started("a", host="127.0.0.1", config=PATIENT_QUERIES, keys=[OLD], save_keys=save) as a,
+        started("b", host="127.0.0.2", config=PATIENT_QUERIES, keys=[OLD]) as b,
+        started("c", host="127.0.0.3", config=PATIENT_QUERIES, keys=[OLD]) as c,
     ):
         await join_all(a, b, c)
         for operation, key in (
