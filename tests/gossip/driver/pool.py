@@ -41,7 +41,7 @@ UDP_PROBES = replace(
     PATIENT,
     swim=replace(PATIENT.swim, tcp_pings=False, crash_evidence=False, push_pull_interval_s=0),
 )
-"""For tests that count streams: a member opens none by itself, even if an ack is late."""
+"""Disables TCP probes and periodic push/pull, so that tests can count streams."""
 FAST_LABELLED = replace(FAST, pool=PoolConfig(label="pool"))
 
 

@@ -129,8 +129,7 @@ async def test_a_silent_and_a_trickling_stream_are_closed_at_the_deadline() -> N
 
 
 async def test_connections_above_128_are_closed_and_the_member_keeps_working() -> None:
-    quiet = UDP_PROBES
-    async with started("a", config=quiet) as a, started("b", config=quiet) as b:
+    async with started("a", config=UDP_PROBES) as a, started("b", config=UDP_PROBES) as b:
         held = [socket.create_connection(a.gossip.address) for _ in range(140)]
         await until(lambda: a.gossip.counters["dropped.too-many-streams"] == 12)
         for sock in held:

@@ -30,7 +30,7 @@ from tests.patience import until
 
 OLD, NEW = b"o" * 16, b"n" * 32
 PATIENT_QUERIES = replace(PATIENT, serf=replace(PATIENT.serf, query_timeout_mult=500))
-"""For tests that need every member's answer: no member seems to fail, and a query waits 10 s."""
+"""Raises the probe timeout and the default query timeout, so that a slow member still responds."""
 
 
 async def join_all(first: Witness, *others: Witness) -> None:
@@ -81,13 +81,9 @@ async def test_user_event_with_another_payload_type_is_rejected_without_effect(p
 
 async def test_only_matching_members_respond_to_a_query() -> None:
     async with (
-        started("a", host="127.0.0.1", config=PATIENT_QUERIES, keys=[OLD]) as a,
-        started(
-            "b", host="127.0.0.2", config=PATIENT_QUERIES, keys=[OLD], tags={"role": "db"}
-        ) as b,
-        started(
-            "c", host="127.0.0.3", config=PATIENT_QUERIES, keys=[OLD], tags={"role": "web"}
-        ) as c,
+        started("a", host="127.0.0.1", config=PATIENT, keys=[OLD]) as a,
+        started("b", host="127.0.0.2", config=PATIENT, keys=[OLD], tags={"role": "db"}) as b,
+        started("c", host="127.0.0.3", config=PATIENT, keys=[OLD], tags={"role": "web"}) as c,
     ):
         await join_all(a, b, c)
         for witness in (a, b, c):

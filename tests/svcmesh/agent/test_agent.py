@@ -24,7 +24,7 @@ async def test_use_of_another_datacenter_during_shutdown_leaves_no_task(
     agent = Agent(load_config(flags, []), DataDir(None))
 
     def use_datacenter() -> None:
-        """Start to watch dc2, as a lookup does that is still running when shutdown begins."""
+        """Start a watch of dc2, like a lookup that is still running during shutdown."""
         agent.parts.remote.is_silent("dc2")
         if agent.parts._peer_rpc is not None:
             agent.parts._peer_rpc.is_silent("dc2")
