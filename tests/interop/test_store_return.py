@@ -54,6 +54,8 @@ def test_rollback_preserves_writes_made_after_the_cutover(
     )
     subprocess.run(["/bin/sh", "-c", host.start], check=True)
     request.addfinalizer(host.end)
+    # A standby agent exits if Consul has not created its data directory yet.
+    wait_until(lambda: http(CONSUL_ADDRESS, "/v1/agent/self"), what="Consul answers HTTP")
     # The host that is rolled back holds one of the two svcmesh votes.
     host.svcmesh.write_text(json.dumps(json.loads(host.svcmesh.read_text()) | {"server": True}))
     at_once = 'autopilot { server_stabilization_time = "0s" }'
