@@ -8,7 +8,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from gossip.serf.events import MemberStatus
 from svcmesh.catalog.records import HealthStatus
+from svcmesh.cluster.lan.tags import is_server
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.net_settings import http_listeners
 from svcmesh.errors import ConfigError, StorageError
@@ -18,7 +20,7 @@ from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.migration.host.compatibility import RunningConsul, placement_changes
 from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
-from svcmesh.migration.host.handover import Handover
+from svcmesh.migration.host.handover import Handover, LiveServer
 from svcmesh.migration.host.ports import are_free, needed_ports
 from svcmesh.migration.host.sidecars import upstream_services
 from svcmesh.net.addresses import reachable_host
@@ -39,6 +41,7 @@ from ...client import (
     access_from_flags,
 )
 from ...errors import ApiError, CommandError
+from .status import parse_member
 
 DEFAULT_FILES: Final = ("/etc/svcmesh.d",)
 
@@ -140,6 +143,21 @@ class HostContext:
         services = agent.get("/v1/agent/services")
         checks = agent.get("/v1/agent/checks")
         return RunningConsul(agent_self, services, checks, chains_of(agent, services))
+
+    def svcmesh_servers(self) -> tuple[LiveServer, ...]:
+        """Return the live svcmesh servers that the local agent lists, or none if the request fails.
+
+        Without them, the migrated host still finds its cluster at a peer's next push/pull.
+        """
+        try:
+            entries = self.agent.read("/v1/agent/members", timeout_s=AGENT_TIMEOUT_S).value
+        except ApiError:
+            return ()
+        return tuple(
+            LiveServer(one.name, one.address, one.tags.get("id", ""))
+            for one in map(parse_member, entries)
+            if one.status is MemberStatus.ALIVE and is_server(one.tags) and "svcmesh" in one.tags
+        )
 
     def node_state(self) -> "NodeState | None":
         """Return the local agent's services and checks, or None if a request fails.

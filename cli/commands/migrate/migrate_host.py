@@ -123,8 +123,9 @@ def switch_agents(context: HostContext, consul: ConsulProgram) -> NodeState:
     sidecars = tuple(
         service for service in running.services.values() if service.get("Kind") == PROXY_KIND
     )
+    servers = context.svcmesh_servers() if running.is_server else ()
     context.handover.save_consul_version(running.version)
-    context.handover.set_go(Go(time.time(), check_states, sidecars))
+    context.handover.set_go(Go(time.time(), check_states, sidecars, servers))
     try:
         consul.kill()
     except CommandError:

@@ -26,6 +26,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import Struct
 
+from gossip.types import Address, MemberName
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.durable import fsync_directory, replace_file
@@ -54,6 +55,14 @@ class LastCheckResult(Struct, frozen=True):
     output: str = ""
 
 
+class LiveServer(Struct, frozen=True):
+    """A svcmesh server that the Consul agent lists as alive, with its gossip address."""
+
+    name: MemberName
+    address: Address
+    node_id: str
+
+
 class Go(Struct, frozen=True):
     """The contents of `go.json`: the Consul agent's state just before it is stopped."""
 
@@ -64,6 +73,12 @@ class Go(Struct, frozen=True):
     """The sidecar services in API format.
 
     Consul does not save sidecars that come from configuration files, nor their assigned ports.
+    """
+    servers: tuple[LiveServer, ...] = ()
+    """On a Consul server's host, the svcmesh servers through which the new agent rejoins.
+
+    Such a host may have no join address but its own. Its peers do not redial it either, because
+    the new agent answers their probes.
     """
 
 

@@ -1,12 +1,15 @@
 """Converts a Consul agent's saved state into the files of a svcmesh `data_dir`."""
 
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from gossip.types import Peer
+from svcmesh.cluster.lan.peers import LAN_FILES, SavedPeers, pack_peers
 from svcmesh.errors import ConfigError
 from svcmesh.lib.disk.data_dir import DataDir, FileChanges
 from svcmesh.migration.host.consul_dir import NODE_ID, ConsulState, read_service
-from svcmesh.migration.host.handover import Go
+from svcmesh.migration.host.handover import Go, LiveServer
 from svcmesh.services.last_states import boot_id
 from svcmesh.services.persistence import (
     IS_SIDECAR,
@@ -29,6 +32,8 @@ def takeover_plan(state: ConsulState, go: Go | None, data_dir: DataDir) -> FileC
     results = {} if go is None else go.checks
     plan: FileChanges = dict.fromkeys(data_dir.names(REGISTRATIONS))
     plan |= {NODE_ID: state.node_id.encode(), **state.files}
+    if go is not None and go.servers:
+        plan |= _peers_plan(go.servers)
     for sidecar in () if go is None else go.sidecars:
         with suppress(ConfigError):  # In that case, svcmesh's configuration defines it.
             definition = read_service(sidecar, _SIDECAR_RECORD)
@@ -47,3 +52,13 @@ def takeover_plan(state: ConsulState, go: Go | None, data_dir: DataDir) -> FileC
     for last in state.last_states:
         plan |= last_state_plan(last.check_id, last)
     return plan
+
+
+def _peers_plan(servers: Sequence[LiveServer]) -> FileChanges:
+    """Return a peers file that makes the agent dial `servers`, as it would after a restart."""
+    saved = SavedPeers(
+        peers=[Peer(server.name, server.address) for server in servers],
+        servers=frozenset(server.name for server in servers),
+        node_ids={server.name: server.node_id for server in servers},
+    )
+    return {LAN_FILES.peers: pack_peers(saved)}

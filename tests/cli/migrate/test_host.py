@@ -13,8 +13,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from gossip.types import Address
 from svcmesh.lib.disk.data_dir import DataDir
-from svcmesh.migration.host.handover import Handover, Waiting
+from svcmesh.migration.host.handover import Handover, LiveServer, Waiting
 from svcmesh.net.tls.certificate import Certificate
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.services.checks.maintenance import maintenance_check
@@ -136,6 +137,44 @@ def test_consul_server_is_stopped_only_by_an_event_that_the_servers_confirm(
     result = run("migrate", "host", f"-config-file={config}", stop, "-start=true")
     assert (result.status, result.err.count("no svcmesh server confirms")) == (0, 1)
     assert sum(path.startswith("/v1/event/list") for path in api.paths()) == 3
+
+
+@pytest.mark.usefixtures("waiting")
+@pytest.mark.parametrize(
+    ("status", "expected"),
+    [(200, (LiveServer("h1", Address("127.0.0.1", 8301), "one"),)), (500, ())],
+)
+def test_consul_server_host_passes_the_live_svcmesh_servers_to_its_new_agent(
+    run, api, config, tmp_path, status, expected
+):
+    answer(api, Server=True)
+    api.answer("/v1/agent/services", SERVICES)
+    api.answer("/v1/catalog/node/web-1", {"Services": {"worker-7": {}}})
+    members = [
+        member("h1", id="one", svcmesh="1.11.0", svcmesh_server="1", counts="2:svcmesh"),
+        member("failed", status=4, svcmesh="1.11.0", svcmesh_server="1"),
+        member("client", svcmesh="1.11.0"),
+        member("web-1", role="consul"),
+    ]
+    api.then("/v1/agent/members", members)  # confirms the event
+    api.then("/v1/agent/members", members, status=status)
+    api.then("/v1/event/list", [], index=1)
+    api.then("/v1/event/list", [store_event(1, say="moved")], index=2)
+    stop = f"-stop=touch {tmp_path}/own/takeover/over"
+    result = run("migrate", "host", f"-config-file={config}", stop, "-start=true")
+    assert (result.status, result.err) == (0, "")
+    assert Handover(tmp_path / "own").go.servers == expected
+
+
+@pytest.mark.usefixtures("waiting")
+def test_client_host_passes_no_servers_to_its_new_agent(run, api, config, tmp_path):
+    answer(api)
+    api.answer("/v1/agent/services", SERVICES)
+    api.answer("/v1/catalog/node/web-1", {"Services": {"worker-7": {}}})
+    api.answer("/v1/agent/members", [member("h1", svcmesh="1.11.0", svcmesh_server="1")])
+    stop = f"-stop=touch {tmp_path}/own/takeover/over"
+    assert run("migrate", "host", f"-config-file={config}", stop, "-start=true").status == 0
+    assert Handover(tmp_path / "own").go.servers == ()
 
 
 @pytest.mark.usefixtures("waiting")

@@ -6,11 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from gossip.types import Address, Peer
 from svcmesh.catalog.records import HealthStatus
+from svcmesh.cluster.lan.peers import LAN_FILES, SavedPeers, pack_peers, unpack_peers
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
-from svcmesh.migration.host.handover import Go, Handover, LastCheckResult
+from svcmesh.migration.host.handover import Go, Handover, LastCheckResult, LiveServer
 from svcmesh.migration.host.ports import PortError
 from svcmesh.migration.host.standby import StandbyAgent, takes_over
 from svcmesh.services.persistence import REGISTRATIONS, load_persisted
@@ -102,6 +104,27 @@ async def test_checks_start_with_their_last_consul_results(
     assert (states["web"].status, states["web"].output) == (HealthStatus.PASSING, "200 OK")
     assert states["web"].boot, "the boot ID keeps it valid without an expiration time"
     assert states["service:worker-7"].expires_utc == 4_000_000_000
+
+
+S1 = Peer("s1", Address("10.0.0.1", 8301))
+EARLIER_PEERS = SavedPeers([Peer("c1", Address("10.0.0.2", 8301))], node_ids={})
+
+
+@pytest.mark.parametrize(
+    ("servers", "expected"),
+    [
+        ((LiveServer(*S1, "one"),), SavedPeers([S1], servers={"s1"}, node_ids={"s1": "one"})),
+        ((), EARLIER_PEERS),
+    ],
+)
+def test_svcmesh_servers_replace_the_peers_of_an_earlier_migration(tmp_path, servers, expected):
+    write_consul_dir(tmp_path / "consul")
+    config = configured(tmp_path, 8301)
+    standby = StandbyAgent(config, data_dir := opened(config))
+    data_dir.commit({LAN_FILES.peers: pack_peers(EARLIER_PEERS)})
+    Handover(tmp_path / "own").set_go(Go(time.time(), servers=servers))
+    standby.take_over()
+    assert data_dir.load(LAN_FILES.peers, unpack_peers) == expected
 
 
 async def test_corrupt_file_is_logged_during_the_takeover(
