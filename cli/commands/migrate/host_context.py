@@ -145,9 +145,10 @@ class HostContext:
         return RunningConsul(agent_self, services, checks, chains_of(agent, services))
 
     def svcmesh_servers(self) -> tuple[LiveServer, ...]:
-        """Return the live svcmesh servers that the local agent lists, or none if the request fails.
+        """Return the live svcmesh servers that the local agent lists.
 
-        Without them, the migrated host still finds its cluster at a peer's next push/pull.
+        If the request fails, the result is empty. The migrated host then finds its cluster through
+        its join addresses, or at a peer's next push/pull.
         """
         try:
             entries = self.agent.read("/v1/agent/members", timeout_s=AGENT_TIMEOUT_S).value

@@ -77,7 +77,7 @@ class Go(Struct, frozen=True):
     servers: tuple[LiveServer, ...] = ()
     """On a Consul server's host, the svcmesh servers through which the new agent rejoins.
 
-    Such a host may have no join address but its own. Its peers do not redial it either, because
+    That host's join addresses may lead only to itself. Its peers do not redial it either, because
     the new agent answers their probes.
     """
 
