@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from gossip.serf.events import MemberStatus
+from gossip.serf.events import Member, MemberStatus
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.cluster.lan.tags import is_server
 from svcmesh.config import AgentConfig, load_config
@@ -34,6 +34,7 @@ from svcmesh.store.cutover.cutover_state import (
 )
 
 from ...client import (
+    TIMEOUT_S,
     Client,
     ForbiddenError,
     HttpStatusError,
@@ -144,6 +145,15 @@ class HostContext:
         checks = agent.get("/v1/agent/checks")
         return RunningConsul(agent_self, services, checks, chains_of(agent, services))
 
+    def members(self, *, timeout_s: float = TIMEOUT_S) -> list[Member]:
+        """Return the members of the local agent's LAN pool.
+
+        Raises:
+            ApiError: The request failed.
+        """
+        response = self.agent.read("/v1/agent/members", timeout_s=timeout_s)
+        return [parse_member(entry) for entry in response.value]
+
     def svcmesh_servers(self) -> tuple[LiveServer, ...]:
         """Return the live svcmesh servers that the local agent lists.
 
@@ -151,12 +161,12 @@ class HostContext:
         its join addresses, or at a peer's next push/pull.
         """
         try:
-            entries = self.agent.read("/v1/agent/members", timeout_s=AGENT_TIMEOUT_S).value
+            members = self.members(timeout_s=AGENT_TIMEOUT_S)
         except ApiError:
             return ()
         return tuple(
             LiveServer(one.name, one.address, one.tags.get("id", ""))
-            for one in map(parse_member, entries)
+            for one in members
             if one.status is MemberStatus.ALIVE and is_server(one.tags) and "svcmesh" in one.tags
         )
 

@@ -31,7 +31,6 @@ from .host_context import HostContext
 from .migrate_host import switch_agents, verify_migration
 from .process_control import ConsulProgram, SystemdUnit
 from .rollback_host import roll_back_host
-from .status import parse_member
 
 WAIT_S: Final = 60
 """Timeout of the blocking query for user events."""
@@ -53,7 +52,7 @@ def check_consul_quorum(context: HostContext) -> None:
         CommandError: Consul would lose its quorum, or its servers cannot be listed.
     """
     try:
-        members = _members(context)
+        members = context.members()
         if _advertised_state(members).phase is CutoverPhase.SVCMESH:
             return
         # A stale read also works if Consul has no leader.
@@ -122,16 +121,12 @@ def _is_confirmed(context: HostContext, event: StoreEvent) -> bool:
     An event alone proves nothing: it may be old, and any token with `event:write` can send one.
     """
     try:
-        state = _advertised_state(_members(context))
+        state = _advertised_state(context.members())
     except ApiError:
         return False
     if event.say is StoreEventType.END and state.phase is CutoverPhase.MIGRATING:
         return state.version == event.attempt
     return state.phase is CutoverPhase.SVCMESH
-
-
-def _members(context: HostContext) -> list[Member]:
-    return [*map(parse_member, context.agent.get("/v1/agent/members"))]
 
 
 def _advertised_state(members: Iterable[Member]) -> CutoverState:
