@@ -91,7 +91,7 @@ def test_rollback_preserves_writes_made_after_the_cutover(
                 lambda: len(agent.http("/v1/operator/autopilot/state")["Voters"]) == 2,
                 what="both are servers",
             )
-            # The migrated host can join only itself, but must not conclude that it is alone.
+            # The host's retry_join lists only itself, so it must have dialed the svcmesh server.
             assert "synced: 1 node" not in successor.output()
             agent.http("/v1/kv/deleted", method="DELETE")
             rollback = others.submit(host.migrate, "-back")

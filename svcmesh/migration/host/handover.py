@@ -6,7 +6,7 @@ and writes there as the directory's owner so that a symlink cannot redirect a pr
 | File | Written by | Meaning |
 | --- | --- | --- |
 | `waiting.json` | agent | the agent is ready and waits for the Consul agent to stop |
-| `go.json` | command | the Consul agent is being stopped; holds its last check results |
+| `go.json` | command | the Consul agent is being stopped; holds its last state (`Go`) |
 | `copy-wanted` | agent | the ports are free, but the agent cannot read Consul's files |
 | `copy/` | command | a copy of those files, renamed into place when complete |
 | `consul.json` | command | the version of the replaced Consul agent, for a rollback |

@@ -27,7 +27,8 @@ def takeover_plan(state: ConsulState, go: Go | None, data_dir: DataDir) -> FileC
     """Return the file changes that replace the state in `data_dir` with the Consul agent's.
 
     `go` provides the last results of all checks, because Consul saves only those of TTL checks.
-    These results apply until each check first runs.
+    These results apply until each check first runs. If `go` lists servers, they replace the saved
+    peers.
     """
     results = {} if go is None else go.checks
     plan: FileChanges = dict.fromkeys(data_dir.names(REGISTRATIONS))
