@@ -42,7 +42,6 @@ from gossip.wire.messages import Ack, Alive, Dead, Ping, UserMessage
 from svcmesh import __version__
 from svcmesh.catalog.records import Body, CheckRecord, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key, encode_body
-from svcmesh.catalog.replica.broadcast import ENVELOPE_BYTES
 from svcmesh.catalog.replica.codec import (
     CATALOG_BYTE,
     encode_envelope,
@@ -56,7 +55,8 @@ from svcmesh.catalog.replica.log import Log
 from svcmesh.catalog.replica.messages import Ack as RelayAck
 from svcmesh.catalog.replica.messages import CatalogMessage, Envelope, Page, Pages, Relay
 from svcmesh.catalog.replica.paging import next_page, size_bytes
-from svcmesh.catalog.replica.tree import BroadcastTree
+from svcmesh.catalog.replica.sending.broadcast import ENVELOPE_BYTES
+from svcmesh.catalog.replica.sending.tree import BroadcastTree
 from svcmesh.cluster.lan.tags import local_tags
 from svcmesh.simulate.traffic import Traffic
 

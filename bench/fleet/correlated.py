@@ -18,9 +18,9 @@ from bench.lib.costed import costed_cluster, exit_with_verdict, start_meter
 from bench.lib.crowd import CONFIG, Crowd, check_of
 from bench.lib.crowd_gossip import name_of, number_of
 from gossip.wire.messages import Dead, Suspect
-from svcmesh.catalog.replica.flow_control import Lane, PageQueue, lane_of
-from svcmesh.catalog.replica.long_outputs import LongOutputs
 from svcmesh.catalog.replica.messages import Detour, Page, Relay
+from svcmesh.catalog.replica.sending.flow_control import Lane, PageQueue, lane_of
+from svcmesh.catalog.replica.sending.long_outputs import LongOutputs
 from tests.simulation.cluster import Cluster
 
 TICKS, TICK_S = 100, 0.1

@@ -22,7 +22,7 @@ from dnsserver.config import DnsConfig
 from dnsserver.labels import encode_name
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import NodeId
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.coordinates import NodeCoordinates
 from svcmesh.catalog.view.view import CatalogView

@@ -38,7 +38,7 @@ from gossip.serf.failed_peers import FailedPeers
 from gossip.serf.intents import RecentIntents
 from gossip.serf.removals import Cause, HostKey, Removal, Removals, host_key
 from gossip.swim.effects import MessageDropped
-from gossip.swim.history import History, Reason, Step
+from gossip.swim.extensions.history import History, Reason, Step
 from gossip.types import Address, LamportTime, MemberName, MemberState
 from gossip.wire.messages import JoinIntent, LeaveIntent, PushPullNode
 from gossip.wire.serf_values import decode_tags_untrusted

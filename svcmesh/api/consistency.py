@@ -10,7 +10,7 @@ from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.hash_blocking import INDEX, index_of, with_hash_blocking
 from svcmesh.api.common.permissions import AGENT_READ
 from svcmesh.api.components import Call
-from svcmesh.catalog.replica.peer_consistency import Version
+from svcmesh.catalog.replica.repair.peer_consistency import Version
 from svcmesh.diagnostics.consistency import NamedDifference, PeerReport, Report
 from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.net.http.messages import Response

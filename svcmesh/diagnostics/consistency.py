@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.replica.external.policies import agent_of
-from svcmesh.catalog.replica.peer_consistency import Difference, PeerAgreement, Version
+from svcmesh.catalog.replica.repair.peer_consistency import Difference, PeerAgreement, Version
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.catalog.view.view import CatalogView
 

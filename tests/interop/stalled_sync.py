@@ -4,7 +4,7 @@ import sys
 from pathlib import Path
 
 from cli.main import main
-from svcmesh.catalog.replica.syncing import SyncState
+from svcmesh.catalog.replica.repair.syncing import SyncState
 
 if __name__ == "__main__":
     stall = Path(sys.argv[sys.argv.index("-data-dir") + 1], "stall")

@@ -12,10 +12,10 @@ from typing import Final
 
 from gossip.swim.context import SwimContext
 from gossip.swim.deadlines import Deadline
+from gossip.swim.extensions.ring_monitor import RingMonitor
 from gossip.swim.hubs.topology import name_hash
 from gossip.swim.piggyback import PacketBuilder
 from gossip.swim.prober import Prober
-from gossip.swim.ring_monitor import RingMonitor
 from gossip.swim.table import SUCCESSORS_MAX, MemberEntry
 from gossip.swim.tcp_ping import TcpPinger
 from gossip.types import MemberName, SeqNo

@@ -7,7 +7,7 @@ unrelated to the Raft log. Agents find differing logs by comparing hashes of the
 Merging is commutative, associative and idempotent, so messages may be lost, duplicated and
 reordered. Broadcasts and anti-entropy both carry pages: all records of one origin with `after` <
 sequence <= `through`. A receiver that was complete up to `after` is then complete up to `through`.
-Any other receiver asks for the gap (`gaps.py`). Meanwhile it applies external records, but of a
-node's records only those that make no instance look healthier (`waiting_pages.py`). No message
+Any other receiver asks for the gap (`repair/gaps.py`). Meanwhile it applies external records, but
+of a node's records only those that make no instance look healthier (`waiting_pages.py`). No message
 grows with the number of nodes.
 """

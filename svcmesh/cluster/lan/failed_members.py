@@ -14,7 +14,7 @@ from msgspec import Struct
 from gossip import Gossip
 from gossip.serf.events import Member
 from gossip.serf.removals import Removal
-from gossip.swim.history import StateChange
+from gossip.swim.extensions.history import StateChange
 from gossip.types import MemberName
 
 FAILED_MAX: Final = 1000

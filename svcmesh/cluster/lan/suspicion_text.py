@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Final
 
 from gossip import Gossip
-from gossip.swim.history import Reason, StateChange, Step
+from gossip.swim.extensions.history import Reason, StateChange, Step
 from gossip.types import MemberName
 
 _BECAUSE: Final = {

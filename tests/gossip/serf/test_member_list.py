@@ -7,7 +7,7 @@ from gossip.serf.events import MemberReaped
 from gossip.serf.intents import RecentIntents
 from gossip.serf.members import Members, as_member
 from gossip.serf.removals import Cause, Removal, Removals
-from gossip.swim.history import History, Step
+from gossip.swim.extensions.history import History, Step
 from gossip.types import MemberState
 from gossip.wire.serf_values import encode_tags
 from tests.gossip.machines import drop_reasons, join_intent, leave_intent, name, node, of_type

@@ -7,8 +7,8 @@ import pytest
 from gossip.config import SerfConfig, SwimConfig
 from gossip.serf.events import PeerFound, PeerReplaced
 from gossip.serf.failed_peers import COHORT_S, SWEEP_AFTER_S, FailedPeers
-from gossip.swim.boundary import TemporaryRefusal
 from gossip.swim.effects import OpenPushPull
+from gossip.swim.extensions.boundary import TemporaryRefusal
 from gossip.types import MemberState, Peer
 from gossip.wire.messages import PushPull
 from gossip.wire.serf_values import encode_tags

@@ -3,7 +3,7 @@
 from gossip.config import SerfConfig
 from gossip.serf.events import Effect, Member, MemberReaped, MemberStatus
 from gossip.serf.members import Members
-from gossip.swim.history import History
+from gossip.swim.extensions.history import History
 from gossip.types import Address, Incarnation, LamportTime, MemberName
 from gossip.wire.messages import LeaveIntent
 

@@ -6,9 +6,9 @@ import pytest
 
 from gossip.serf.events import Member, MemberJoined, MemberStatus
 from gossip.swim import drops
-from gossip.swim.boundary import ANOTHER_POOL
 from gossip.swim.effects import OpenPushPull, PushPullFinished
 from gossip.swim.events import UserStateReceived
+from gossip.swim.extensions.boundary import ANOTHER_POOL
 from gossip.swim.push_pull import ACCUSER_CHECK_S, push_pull_scale
 from gossip.swim.state_merge import MERGE_BATCH_MAX, MERGE_SCAN_MAX
 from gossip.swim.table import MemberEntry

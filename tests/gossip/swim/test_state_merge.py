@@ -17,10 +17,10 @@ from gossip.serf.events import (
     MemberUpdated,
 )
 from gossip.swim import drops
-from gossip.swim.contested_names import CLAIM_S
 from gossip.swim.context import U32_MAX
 from gossip.swim.effects import NameConflict, SendPacket, SuspicionConfirmed, SuspicionEnded
 from gossip.swim.events import NodeGone, NodeJoined
+from gossip.swim.extensions.contested_names import CLAIM_S
 from gossip.swim.piggyback import packet_room_bytes
 from gossip.types import Address, MemberName, MemberState
 from gossip.wire.codec import encode_message

@@ -2,9 +2,9 @@
 
 import pytest
 
-from gossip.swim.crash_evidence import choose_witnesses
 from gossip.swim.effects import OpenTcpPing, SuspicionConfirmed
 from gossip.swim.events import NodeGone
+from gossip.swim.extensions.crash_evidence import choose_witnesses
 from gossip.swim.tcp_ping import REFUSED
 from gossip.types import SeqNo
 from gossip.wire.messages import Ack, Suspect

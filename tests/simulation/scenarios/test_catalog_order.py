@@ -5,7 +5,7 @@ from unittest.mock import patch
 import pytest
 
 from svcmesh.catalog.catalog import Catalog
-from svcmesh.catalog.replica.anti_entropy import AntiEntropy
+from svcmesh.catalog.replica.repair.anti_entropy import AntiEntropy
 from tests.simulation.cluster import GOSSIP, RPC
 from tests.simulation.kernel.network import UDP, network
 from tests.simulation.ordering.steps import Steps, create_indexes

@@ -72,7 +72,7 @@ def test_doctor_warns_of_a_client_that_cannot_reach_one_server(cluster, port):
 @pytest.mark.slow
 def test_doctor_and_a_metric_report_the_limits_on_relaying(cluster, monkeypatch):
     monkeypatch.setattr("svcmesh.diagnostics.detectors.firewalls.DEPENDENTS_MAX", 1)
-    monkeypatch.setattr("gossip.swim.ring_monitor.PROBES_MAX", 0)
+    monkeypatch.setattr("gossip.swim.extensions.ring_monitor.PROBES_MAX", 0)
     s1, c1, *_ = start_behind_firewall(cluster, "s1 c1 c2 c3")
     c1.pause()
     cluster.advance(1.3)

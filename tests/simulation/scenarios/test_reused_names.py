@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from gossip.swim.contested_names import CLAIM_S
+from gossip.swim.extensions.contested_names import CLAIM_S
 from tests.simulation import clients
 from tests.simulation.kernel.network import network
 from tests.simulation.node import FAILED, LEFT

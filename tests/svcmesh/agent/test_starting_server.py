@@ -6,7 +6,7 @@ import pytest
 from dnslib import RCODE, DNSRecord
 
 from svcmesh.agent.agent import Agent
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.config import load_config
 from svcmesh.dns import readiness, startup
 from svcmesh.lib.disk.data_dir import DataDir

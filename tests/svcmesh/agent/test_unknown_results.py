@@ -21,7 +21,7 @@ from svcmesh.agent.agent import Agent
 from svcmesh.api.common import readiness as http_readiness
 from svcmesh.api.common.forwarded_messages import PackedRequest
 from svcmesh.catalog.readiness import Readiness
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.client import AsyncClient, ClientError
 from svcmesh.client.transport import Transport
 from svcmesh.cluster.lan.lost_peers import LostPeers

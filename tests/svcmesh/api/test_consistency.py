@@ -2,7 +2,7 @@
 
 from datetime import UTC, datetime
 
-from svcmesh.catalog.replica.peer_consistency import Version
+from svcmesh.catalog.replica.repair.peer_consistency import Version
 from svcmesh.diagnostics.consistency import NamedDifference, PeerReport
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent

@@ -11,7 +11,7 @@ from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.api.fast_lookups import CHECKS_MAX, INSTANCES_MAX, PARAMETERS
 from svcmesh.catalog.records import CheckRecord, Kind, MeshServiceRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, OwnNode, RecordChanged
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.http.connection import PIPELINE_BATCH, Connection

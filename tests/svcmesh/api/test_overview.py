@@ -18,7 +18,7 @@ from svcmesh.catalog.replica.changes import (
     OwnNode,
     RecordChanged,
 )
-from svcmesh.catalog.replica.peer_consistency import Version
+from svcmesh.catalog.replica.repair.peer_consistency import Version
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.wan.health import DcHealth

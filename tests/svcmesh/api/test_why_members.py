@@ -2,7 +2,7 @@
 
 from gossip.driver.diagnosis import Diagnosis
 from gossip.serf.events import MemberStatus
-from gossip.swim.history import Reason, StateChange, Step
+from gossip.swim.extensions.history import Reason, StateChange, Step
 from gossip.types import Address, Incarnation, MemberName
 from svcmesh.catalog.records import CheckRecord, NodeId, ServiceRecord
 from svcmesh.catalog.replica.changes import OwnNode

@@ -27,7 +27,7 @@ from svcmesh.catalog.replica.changes import (
 )
 from svcmesh.catalog.replica.entries import Origin, RecordKey
 from svcmesh.catalog.replica.messages import Summary
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.catalog.view.change_entries import Delay
 from svcmesh.errors import NameReservedError, StorageError
 from tests.virtual import in_virtual_time

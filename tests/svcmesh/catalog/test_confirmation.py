@@ -18,7 +18,7 @@ from svcmesh.catalog.records import NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key, encode_body
 from svcmesh.catalog.replica.entries import Entry, Origin
 from svcmesh.catalog.replica.messages import Page
-from svcmesh.catalog.replica.relay import TreeRelay
+from svcmesh.catalog.replica.sending.relay import TreeRelay
 from svcmesh.errors import StorageError
 from svcmesh.net.rpc import Address, RpcError, RpcPool
 from svcmesh.net.rpc.token_context import TOKEN

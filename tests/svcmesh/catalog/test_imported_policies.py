@@ -10,7 +10,7 @@ from svcmesh.catalog.records import Kind
 from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.catalog.replica.external.policies import IMPORTED_CLOCK
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.routing.definition import parse_policy
 from tests.svcmesh.catalog.datacenter import SYNC_S, TOMBSTONE_S, Datacenter, simulate
 

@@ -9,7 +9,7 @@ from svcmesh.catalog.readiness import Doubt, Readiness
 from svcmesh.catalog.records import NodeId, ServiceRecord
 from svcmesh.catalog.replica.changes import OwnNode
 from svcmesh.catalog.replica.config import ReplicaConfig
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from tests.dnsserver import fakes as dns
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent

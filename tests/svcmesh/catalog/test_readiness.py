@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from svcmesh.catalog.readiness import Contact, Doubt, Readiness, State
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from tests import virtual
 from tests.memory import retained_bytes
 

@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import NodeId
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.consistency import CatalogConsistency
 from svcmesh.simulate.network import Link

@@ -2,7 +2,7 @@
 
 import pytest
 
-from svcmesh.catalog.replica.peer_consistency import Version
+from svcmesh.catalog.replica.repair.peer_consistency import Version
 from svcmesh.diagnostics.consistency import NamedDifference, PeerReport
 from svcmesh.diagnostics.detectors.consistency import disagreements
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossip.swim.history import Reason, StateChange, Step
+from gossip.swim.extensions.history import Reason, StateChange, Step
 from gossip.types import Incarnation, MemberName
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter

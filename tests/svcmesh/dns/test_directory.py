@@ -30,7 +30,7 @@ from svcmesh.catalog.replica.changes import (
     OwnNode,
     RecordChanged,
 )
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir

@@ -9,7 +9,7 @@ import pytest
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.resolver import UNKNOWN
 from svcmesh.catalog.readiness import Readiness
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.dns import readiness
 from svcmesh.dns.readiness import DnsReadiness
 

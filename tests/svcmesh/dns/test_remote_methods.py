@@ -12,7 +12,7 @@ from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Body, CheckRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.changes import ExternalNode, OwnNode, RecordChanged
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.dns import remote_methods

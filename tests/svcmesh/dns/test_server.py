@@ -11,7 +11,7 @@ from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.resolver import UNKNOWN
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Kind, ServiceRecord
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.dns.server import UNRESOLVED_REPORT_S, WARM_UP_S_MAX, DnsRuntime
 from svcmesh.dns.sockets import dns_socket_names
 from svcmesh.net.rpc.token_context import TOKEN

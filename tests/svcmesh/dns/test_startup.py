@@ -14,7 +14,7 @@ from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.catalog.readiness import Contact, Readiness, State
 from svcmesh.catalog.records import HealthStatus, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.dns.readiness import UNREADY_S_MAX, WAIT_S, DnsReadiness

@@ -9,7 +9,7 @@ from svcmesh.acl.authorizer import Authorizer
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import SERVICE_MAINTENANCE_PREFIX, Locality, NodeId
 from svcmesh.catalog.replica.changes import NodeHealthChanged
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.dns.remote_codec import LookupLocalService
 from tests.builders import new_remote_dns_endpoint
 from tests.svcmesh.api.acl_fakes import rules

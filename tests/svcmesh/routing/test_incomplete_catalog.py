@@ -9,7 +9,7 @@ from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import CheckRecord, NodeId
 from svcmesh.catalog.replica.changes import NodeBound, NodeHealthChanged
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.dns.readiness import DnsReadiness
 from svcmesh.dns.startup import StartupLookups
 from svcmesh.net.rpc import Rpc

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from svcmesh.api.common.kv_cache import KvResponseCache
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 from svcmesh.raft.messages import Heartbeat

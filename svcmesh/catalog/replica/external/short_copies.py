@@ -1,8 +1,9 @@
 """Lets the status of an external node's check overtake its long output. No I/O.
 
-An agent holds back the long outputs of its own checks (`replica/long_outputs.py`). It cannot do
-that with an external record, which must be complete on disk when the write is acknowledged. It
-therefore stores the whole record at once, and broadcasts a *short copy* ahead of it.
+An agent holds back the long outputs of its own checks (`replica/sending/long_outputs.py`). It
+cannot do that with an external record, which must be complete on disk when the write is
+acknowledged. It therefore stores the whole record at once, and broadcasts a *short copy* ahead of
+it.
 
 The copy has the same timestamp as the record, and the preceding sequence number, which the writer
 leaves unused. To other agents, it is an ordinary write that the whole record replaces. No write
@@ -16,8 +17,8 @@ from svcmesh.catalog.records import CheckRecord
 from svcmesh.catalog.replica.bodies import encode_body
 from svcmesh.catalog.replica.entries import Entry, RecordKey
 from svcmesh.catalog.replica.log import Log
-from svcmesh.catalog.replica.long_outputs import has_long_output, shortened
 from svcmesh.catalog.replica.messages import Page
+from svcmesh.catalog.replica.sending.long_outputs import has_long_output, shortened
 
 
 class ShortCopies:

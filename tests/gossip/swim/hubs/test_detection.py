@@ -2,9 +2,9 @@
 
 import pytest
 
-from gossip.swim import ring_monitor
 from gossip.swim.effects import OpenTcpPing, SuspicionConfirmed
 from gossip.swim.events import NodeGone
+from gossip.swim.extensions import ring_monitor
 from gossip.swim.hubs.pings import PENDING_MAX
 from gossip.swim.hubs.topology import cause_for
 from gossip.swim.tcp_ping import NO_RESPONSE, REFUSED, TIMEOUT

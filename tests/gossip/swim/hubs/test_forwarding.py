@@ -4,7 +4,7 @@ from math import inf
 
 import pytest
 
-from gossip.swim import announcer
+from gossip.swim.extensions import announcer
 from gossip.swim.hubs import fanout
 from gossip.wire.messages import (
     Alive,

@@ -7,7 +7,7 @@ import pytest
 from svcmesh.api.common import readiness
 from svcmesh.catalog.records import NodeId, ServiceRecord
 from svcmesh.catalog.replica.changes import OwnNode
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.client.transport import Transport
 from svcmesh.net.api_connection import resolve_api_connection
 from svcmesh.net.http.messages import Request

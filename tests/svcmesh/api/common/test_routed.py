@@ -11,7 +11,7 @@ from dnsserver.pool import ServicePool
 from svcmesh.api.common.routed import REMOTE_POLL_S
 from svcmesh.catalog.readiness import Doubt
 from svcmesh.catalog.records import Locality, NodeRecord, ServiceRecord
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.direct import DirectApi, now
 from tests.svcmesh.api.test_why_dns import add_node

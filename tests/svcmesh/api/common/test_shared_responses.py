@@ -9,7 +9,7 @@ from svcmesh.api.common.blocking import Read
 from svcmesh.api.common.foreign_indexes import LOCAL_INDEX_HEADER
 from svcmesh.api.common.permissions import CATALOG
 from svcmesh.catalog.records import NodeRecord
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.catalog.view.topics import NODES
 from svcmesh.net.http.messages import Request
 from svcmesh.net.http.responses import COMPRESS_INLINE_BYTES_MAX

@@ -12,7 +12,7 @@ from svcmesh.catalog.replica.changes import NodeBound, OwnNode
 from svcmesh.catalog.replica.digest import BUCKETS
 from svcmesh.catalog.replica.entries import Origin
 from svcmesh.catalog.replica.messages import Summary
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.errors import StorageError
 from tests.svcmesh.catalog.confirmation.fakes import new_catalog, new_members
 from tests.svcmesh.catalog.view.test_lookups import changed, node

@@ -10,7 +10,7 @@ from svcmesh.catalog.confirmation.messages import CONFIRM_S
 from svcmesh.catalog.confirmation.waiting import LEADERSHIP_S
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.catalog.replica.changes import IdentityContested
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import RpcTimeoutError
 from tests.svcmesh.catalog.confirmation.fakes import (

@@ -5,8 +5,8 @@ from gossip.swim.table import MemberEntry
 from gossip.types import MemberState
 from svcmesh.catalog.replica.changes import SendCatalog
 from svcmesh.catalog.replica.messages import Ack, Relay
-from svcmesh.catalog.replica.newcomers import NEW_S
-from svcmesh.catalog.replica.tree import BroadcastTree
+from svcmesh.catalog.replica.sending.newcomers import NEW_S
+from svcmesh.catalog.replica.sending.tree import BroadcastTree
 from tests.svcmesh.catalog.replica.scripted import SLOW, Agent
 
 CLIENTS = ["a", "b", "c", "e2"]

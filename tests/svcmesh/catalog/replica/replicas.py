@@ -34,8 +34,8 @@ from svcmesh.catalog.replica.codec import read_envelope_untrusted, unpack_envelo
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.external.journal_format import replay_untrusted
 from svcmesh.catalog.replica.messages import Envelope
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.catalog.replica.replica import Replica
-from svcmesh.catalog.replica.sync_stages import Sync
 from svcmesh.simulate.clock import Posting, VirtualClock, cancel
 from svcmesh.simulate.network import Link, SimulatedNetwork
 from tests.svcmesh.catalog.replica.rows import RowId, Shown, node_record

@@ -20,7 +20,6 @@ from svcmesh.catalog.records import (
     TaggedAddress,
 )
 from svcmesh.catalog.replica.bodies import body_key, decode_body_untrusted, encode_body
-from svcmesh.catalog.replica.broadcast import RELAYED_BYTES_MAX
 from svcmesh.catalog.replica.codec import encode_envelope
 from svcmesh.catalog.replica.digest import BUCKETS
 from svcmesh.catalog.replica.entries import Entry, Origin, RecordKey
@@ -46,6 +45,7 @@ from svcmesh.catalog.replica.messages import (
     WantExternal,
     Wants,
 )
+from svcmesh.catalog.replica.sending.broadcast import RELAYED_BYTES_MAX
 from svcmesh.errors import DecodeError
 from tests.strategies import values
 from tests.svcmesh.catalog.replica.replicas import decode_envelope_untrusted

@@ -6,12 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import CheckRecord, HealthStatus, Kind, NodeId
-from svcmesh.catalog.replica.broadcast import BroadcastMode
 from svcmesh.catalog.replica.budget import limits
 from svcmesh.catalog.replica.changes import SendCatalog
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Relay
 from svcmesh.catalog.replica.replica import Replica
+from svcmesh.catalog.replica.sending.broadcast import BroadcastMode
 from svcmesh.simulate.network import Link
 from tests.sampling import sampled
 from tests.svcmesh.catalog.replica.convergence_checker import (

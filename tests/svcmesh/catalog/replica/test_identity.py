@@ -17,7 +17,7 @@ from svcmesh.catalog.replica.changes import (
 )
 from svcmesh.catalog.replica.identity import Bindings
 from svcmesh.catalog.replica.messages import Contested
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from tests.svcmesh.catalog.replica.convergence_checker import assert_converged, converge
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
 from tests.svcmesh.catalog.replica.rows import service

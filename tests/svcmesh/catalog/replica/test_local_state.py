@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.replica.digest import Item
 from svcmesh.catalog.replica.external.store import CONTENT
-from svcmesh.catalog.replica.peer_consistency import Version
+from svcmesh.catalog.replica.repair.peer_consistency import Version
 from tests.svcmesh.catalog.replica.local_states import (
     ALL_BUCKETS,
     EPOCH,

@@ -11,8 +11,7 @@ from svcmesh.catalog.replica.entries import RecordKey
 from tests.svcmesh.catalog.replica.convergence_checker import converge
 from tests.svcmesh.catalog.replica.replicas import Cluster, scenario
 from tests.svcmesh.catalog.replica.rows import check, service
-from tests.svcmesh.catalog.replica.test_convergence import LOSSY
-from tests.svcmesh.catalog.replica.test_long_outputs import (
+from tests.svcmesh.catalog.replica.sending.test_long_outputs import (
     CRITICAL,
     PAGE,
     PASSING,
@@ -22,6 +21,7 @@ from tests.svcmesh.catalog.replica.test_long_outputs import (
     results_seen,
     start,
 )
+from tests.svcmesh.catalog.replica.test_convergence import LOSSY
 from tests.svcmesh.catalog.replica.test_persistence import Disk
 
 both_modes = pytest.mark.parametrize("config", [ReplicaConfig(), TREE], ids=["direct", "tree"])

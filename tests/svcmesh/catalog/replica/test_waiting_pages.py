@@ -5,10 +5,10 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import CheckRecord
 from svcmesh.catalog.replica.bodies import body_key, encode_body
-from svcmesh.catalog.replica.broadcast import pages_for_tree
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Entry
 from svcmesh.catalog.replica.messages import Want
+from svcmesh.catalog.replica.sending.broadcast import pages_for_tree
 from svcmesh.catalog.replica.waiting_pages import PAGES_MAX, WaitingPages, may_overtake
 from tests.svcmesh.catalog.replica.convergence_checker import converge
 from tests.svcmesh.catalog.replica.replicas import Cluster

@@ -12,7 +12,7 @@ from gossip.serf.events import (
 )
 from gossip.serf.lamport import LamportTimes
 from gossip.serf.removals import Cause, Removal, Removals
-from gossip.swim.history import Reason, StateChange, Step
+from gossip.swim.extensions.history import Reason, StateChange, Step
 from gossip.types import Address, Incarnation, LamportTime, MemberName, Peer
 from svcmesh.cluster.lan.peers import (
     LAN_FILES,

@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from gossip.swim.history import Reason, StateChange, Step
+from gossip.swim.extensions.history import Reason, StateChange, Step
 from svcmesh.cluster.lan.suspicion_text import PROBE_S, silent_s, verdict
 
 TIMED_OUT = StateChange(0, Step.SUSPECTED, "n1", Reason.TIMEOUT, 1)

@@ -7,7 +7,7 @@ import pytest
 
 from gossip.types import Address, Peer
 from svcmesh.catalog.readiness import Contact, Readiness
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.cluster.lan.joining import JoinFailure
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.cluster.wan import wan

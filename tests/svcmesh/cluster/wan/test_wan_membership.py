@@ -17,7 +17,7 @@ from gossip.serf.events import (
 from gossip.swim.drops import TCP_PING_ONLY
 from gossip.swim.effects import MessageDropped
 from gossip.types import Address
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.cluster.lan.duplicate_ids import FILE, Identity
 from svcmesh.cluster.lan.peers import WAN_FILES
 from svcmesh.cluster.lan.tags import StoreTag

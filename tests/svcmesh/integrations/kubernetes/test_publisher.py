@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from svcmesh.catalog.records import ServiceRecord
-from svcmesh.catalog.replica.publishing import Publisher
+from svcmesh.catalog.replica.sending.publishing import Publisher
 from svcmesh.integrations.kubernetes import publisher
 from tests.svcmesh.integrations.kubernetes.objects import Json, endpoint_slice, node, pod, service
 from tests.svcmesh.integrations.kubernetes.world import Agent, World, in_world

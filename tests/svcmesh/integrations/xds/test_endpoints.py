@@ -30,7 +30,7 @@ from svcmesh.catalog.records import (
     MeshServiceRecord,
     ServiceRecord,
 )
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import load_config
 from svcmesh.integrations.xds.calls import CallError

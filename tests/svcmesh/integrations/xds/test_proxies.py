@@ -12,7 +12,7 @@ from svcmesh.acl.authorizer import Authorizer
 from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import ServiceRecord
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.integrations.xds.delta import DeltaStream
 from svcmesh.integrations.xds.instances import TOKEN_S
 from svcmesh.integrations.xds.listeners import ROUTE

@@ -12,7 +12,7 @@ from svcmesh.catalog.records import (
     NodeRecord,
     ServiceRecord,
 )
-from svcmesh.catalog.replica.sync_stages import Sync
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.services.checks.alias import CatalogNodes
 from svcmesh.services.definitions.checks import Alias
 from tests.svcmesh.services.checks.tables import CRITICAL, PASSING, WARNING, check

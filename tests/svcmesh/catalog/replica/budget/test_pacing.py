@@ -4,12 +4,12 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.replica.bodies import body_key, encode_body
-from svcmesh.catalog.replica.broadcast import RELAYED_BYTES_MAX, RUMORS_MAX, BroadcastMode
 from svcmesh.catalog.replica.budget import limits, pacing
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import Entry, Origin
 from svcmesh.catalog.replica.external.space import ExternalSpace
 from svcmesh.catalog.replica.messages import Pages, Summaries
+from svcmesh.catalog.replica.sending.broadcast import RELAYED_BYTES_MAX, RUMORS_MAX, BroadcastMode
 from tests.svcmesh.catalog.replica.budget.test_write_budget import CRITICAL, check_of
 from tests.svcmesh.catalog.replica.rows import service
 

@@ -6,9 +6,9 @@ from gossip.swim.hubs.topology import Role
 from svcmesh.catalog.replica.budget.delayed_logs import DELAY_VALID_S
 from svcmesh.catalog.replica.messages import Delay, Pages, Want, Wants
 from tests.svcmesh.catalog.replica.firewalled import FirewalledAgent
+from tests.svcmesh.catalog.replica.repair.test_gaps import write
 from tests.svcmesh.catalog.replica.rows import service
 from tests.svcmesh.catalog.replica.scripted import OWN, SLOW, Agent, announcement, broadcast
-from tests.svcmesh.catalog.replica.test_gaps import write
 
 
 @pytest.mark.parametrize(
