@@ -11,9 +11,9 @@ import pytest
 
 from tests.cli.conftest import Run, StubApi
 from tests.interop.processes import wait_until
-from tests.jobs import CleanupJob
-from tests.patience import DEADLINE_S
-from tests.pipes import LivenessPipe
+from tests.support.jobs import CleanupJob
+from tests.support.patience import DEADLINE_S
+from tests.support.pipes import LivenessPipe
 from tests.svcmesh.client.fakes import AgentThread
 
 HELD = "lk/test/.lock"

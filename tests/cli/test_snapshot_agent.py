@@ -13,8 +13,8 @@ from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.net.api_connection import ApiConnection
 from tests.cli.conftest import Run, StubApi
 from tests.cli.test_backup_directory import back_up, files, write_snapshot
-from tests.patience import DEADLINE_S, until
-from tests.task_limit import at_task_limit
+from tests.support.patience import DEADLINE_S, until
+from tests.support.task_limit import at_task_limit
 
 
 def test_failed_command_is_retried_with_the_same_file(

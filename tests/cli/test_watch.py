@@ -10,8 +10,8 @@ import pytest
 
 from tests.cli.conftest import Run, StubApi
 from tests.interop.processes import wait_until
-from tests.jobs import CleanupJob
-from tests.pipes import LivenessPipe
+from tests.support.jobs import CleanupJob
+from tests.support.pipes import LivenessPipe
 
 NODES = "/v1/catalog/nodes"
 

@@ -9,8 +9,8 @@ from dnsserver import DnsConfig, DnsServer, MemoryDirectory, PendingLookup, Serv
 from dnsserver.deferred import DeferredResolver
 from dnsserver.recursion import Recursors
 from tests.dnsserver.fakes import Client, decode, query
-from tests.dnsserver.test_server import LOOPBACK, ask_udp, framed, read_framed
-from tests.virtual import in_virtual_time
+from tests.dnsserver.sockets import LOOPBACK, ask_udp, framed, read_framed
+from tests.support.virtual import in_virtual_time
 
 
 class FaultyDirectory(MemoryDirectory):

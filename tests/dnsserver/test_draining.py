@@ -10,8 +10,7 @@ from dnslib import RCODE, DNSRecord
 from dnsserver import DnsConfig, DnsServer, tcp
 from dnsserver.binding import bind_socket
 from tests.dnsserver.fakes import decode, query
-from tests.dnsserver.test_recursion import EXAMPLE, Recursor, run, silent
-from tests.dnsserver.test_server import (
+from tests.dnsserver.sockets import (
     LOOPBACK,
     WEB,
     ask_udp,
@@ -20,7 +19,8 @@ from tests.dnsserver.test_server import (
     run_with_server,
     web_directory,
 )
-from tests.patience import until
+from tests.dnsserver.test_recursion import EXAMPLE, Recursor, run, silent
+from tests.support.patience import until
 
 
 async def ask(address: tuple[str, int], packet: bytes, *, is_tcp: bool) -> bytes:

@@ -8,6 +8,7 @@ from dnslib import DNSRecord
 
 from dnsserver.clock import ElapsedClock
 from tests.dnsserver.fakes import decode, opt_record, query
+from tests.dnsserver.sockets import ask_udp
 from tests.dnsserver.test_recursion import (
     EXAMPLE,
     LONG,
@@ -19,7 +20,6 @@ from tests.dnsserver.test_recursion import (
 )
 from tests.dnsserver.test_recursor_cache import CacheableDirectory
 from tests.dnsserver.test_replies import SUBNET, with_opt
-from tests.dnsserver.test_server import ask_udp
 
 NAME = "www.example.com"
 COOKIE = b"\0\x0a\0\x08cookie!!"

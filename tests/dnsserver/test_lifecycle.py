@@ -20,7 +20,7 @@ from dnsserver import server as server_module
 from dnsserver.binding import ANY_PORT_ATTEMPTS, bind_pair, bind_socket, is_dual_stack
 from tests.dnsserver.fakes import NOW_UTC, FakeDirectory, decode, query
 from tests.dnsserver.test_lookup import FORWARDING
-from tests.virtual import in_virtual_time
+from tests.support.virtual import in_virtual_time
 
 ANY_PORT = "127.0.0.1", 0
 

@@ -9,7 +9,7 @@ import pytest
 from dnsserver import DnsConfig, DnsServer, RemoteQuery
 from dnsserver.records import NOERROR, NXDOMAIN, SERVFAIL
 from tests.dnsserver.fakes import FakeDirectory, opt_record, query, wire_name
-from tests.dnsserver.test_server import LOOPBACK, WEB, ask_udp, framed, read_framed, web_directory
+from tests.dnsserver.sockets import LOOPBACK, WEB, ask_udp, framed, read_framed, web_directory
 
 SUBNET = b"\0\x08\0\x07\0\x01\x18\0\x0a\x07\x01"
 """The EDNS client subnet option for 10.7.1.0/24."""

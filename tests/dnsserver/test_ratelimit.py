@@ -9,7 +9,7 @@ import dnsserver.ratelimit
 from dnsserver import DnsConfig, DnsServer, ServerLimits
 from dnsserver.ratelimit import RateLimiter, Verdict
 from tests.dnsserver.fakes import decode, query
-from tests.dnsserver.test_server import ask_udp, framed, read_framed, web_directory
+from tests.dnsserver.sockets import ask_udp, framed, read_framed, web_directory
 
 
 def verdicts(limiter: RateLimiter, host: str, count: int, *, now: float) -> list[str]:

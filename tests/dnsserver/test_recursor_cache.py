@@ -18,8 +18,8 @@ from dnsserver.recursor_cache import RecursorCache, cache_key
 from dnsserver.recursor_reply import read_reply_untrusted
 from dnsserver.responder import CachedRecursors, Resolution, Responder
 from tests.dnsserver.fakes import FakeDirectory, Seen, decode, opt_record, query
+from tests.dnsserver.sockets import ask_udp, framed, read_framed
 from tests.dnsserver.test_recursion import EXAMPLE, Recursor, negative, run
-from tests.dnsserver.test_server import ask_udp, framed, read_framed
 
 NAME = "www.example.com"
 WWW = query(NAME)

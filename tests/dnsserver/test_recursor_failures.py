@@ -13,10 +13,10 @@ from dnsserver.message import SizeLimit
 from dnsserver.query import decode_query_untrusted
 from dnsserver.responder import Forward
 from tests.dnsserver.fakes import decode, query
+from tests.dnsserver.sockets import framed
 from tests.dnsserver.test_recursion import EXAMPLE, Respond, rcode, records, silent
 from tests.dnsserver.test_recursor_limits import Forwarder
-from tests.dnsserver.test_server import framed
-from tests.virtual import in_virtual_time
+from tests.support.virtual import in_virtual_time
 
 FIRST, SECOND = "192.0.2.1", "2001:db8::2"
 WWW = "www.example.com"

@@ -13,7 +13,7 @@ from dnsserver.recursion import DUPLICATES_MAX, Recursors
 from dnsserver.slots import EvictedError, Slots
 from tests.dnsserver.fakes import Seen, decode, query
 from tests.dnsserver.test_recursion import EXAMPLE, Recursor, alias_directory, records, silent
-from tests.patience import until
+from tests.support.patience import until
 
 NEVER_S = 3600.0
 

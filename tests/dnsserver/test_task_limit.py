@@ -5,7 +5,7 @@ from random import Random
 from dnsserver import RecursorConfig
 from dnsserver.counters import DnsCounters
 from dnsserver.recursion import Recursors
-from tests.task_limit import at_task_limit
+from tests.support.task_limit import at_task_limit
 
 
 def test_recursors_are_created_without_preloading_dnslib():

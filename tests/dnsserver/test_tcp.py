@@ -15,7 +15,7 @@ from dnsserver.deferred import DeferredResolver
 from dnsserver.recursion import Recursors
 from dnsserver.tcp import BATCH_BYTES, BUFFER_BYTES, TcpConnection, TcpListener
 from tests.dnsserver.fakes import FakeDirectory, decode, query
-from tests.dnsserver.test_server import framed
+from tests.dnsserver.sockets import framed
 
 WEB = query("web.service.svcmesh")
 FAR = query("far.query.svcmesh")

@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 
 from dnsserver import ServerLimits, tcp
-from tests.dnsserver.test_server import framed
+from tests.dnsserver.sockets import framed
 from tests.dnsserver.test_tcp import FAR, UNTIMED, WEB, FakeTransport, Harness
-from tests.virtual import in_virtual_time
+from tests.support.virtual import in_virtual_time
 
 
 @in_virtual_time

@@ -14,7 +14,7 @@ import pytest
 from botocore.session import Session
 
 from tests.interop.processes import Child, fetch, killed_on_exit, wait_until
-from tests.networks import temporary_network
+from tests.support.networks import temporary_network
 
 REGION = "eu-west-1"
 EC2_PORT, METADATA_PORT = 5000, 5001

@@ -13,7 +13,7 @@ from threading import Thread
 from typing import NamedTuple
 
 from tests.interop.processes import PATIENCE_S, Svcmesh, wait_until
-from tests.networks import has_ipv6
+from tests.support.networks import has_ipv6
 
 MANY = 101
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from tests.interop.machines import Machine, boot_machine
 from tests.interop.processes import fetch, wait_until
-from tests.networks import temporary_network
+from tests.support.networks import temporary_network
 
 SERVERS = {"s1": "192.0.2.11", "s2": "192.0.2.12", "s3": "192.0.2.13"}
 CLIENTS = {"c1": "192.0.2.21", "c2": "192.0.2.22"}

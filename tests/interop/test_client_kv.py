@@ -29,7 +29,7 @@ from tests.interop.processes import (
     require_program,
     wait_until,
 )
-from tests.networks import OWN_ADDRESS
+from tests.support.networks import OWN_ADDRESS
 
 pytestmark = pytest.mark.interop
 

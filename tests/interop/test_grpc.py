@@ -21,7 +21,7 @@ from tests.interop.processes import (
     running,
     wait_until,
 )
-from tests.networks import has_ipv6
+from tests.support.networks import has_ipv6
 
 pytestmark = pytest.mark.interop
 

@@ -22,7 +22,7 @@ from tests.interop.browser import Browser
 from tests.interop.kubernetes import ApiServer, api_server, path_of
 from tests.interop.processes import Child, Svcmesh, killed_on_exit, running, wait_until
 from tests.interop.test_init import Cluster
-from tests.networks import temporary_network
+from tests.support.networks import temporary_network
 from tests.svcmesh.agent.test_integrations import XdsClient
 from tests.svcmesh.integrations.kubernetes.objects import endpoint_slice, pod, service
 

@@ -13,7 +13,7 @@ from tests.dnsserver.fakes import query
 from tests.interop.browser import Browser
 from tests.interop.processes import PATIENCE_S, Svcmesh, running, wait_until
 from tests.interop.releases import PREVIOUS_RELEASE, earlier_release
-from tests.patience import until
+from tests.support.patience import until
 from tests.svcmesh.agent.test_integrations import XdsClient
 
 pytestmark = pytest.mark.interop

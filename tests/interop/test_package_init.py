@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.environment import download_environment
 from tests.interop.machines import SYSTEMD, Machine, boot_machine
 from tests.interop.packaged_cluster import Host, connect
 from tests.interop.processes import require_program, wait_until
 from tests.interop.releases import debian_package
-from tests.networks import temporary_network
+from tests.support.environment import download_environment
+from tests.support.networks import temporary_network
 
 pytestmark = pytest.mark.slow
 

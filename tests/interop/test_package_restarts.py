@@ -22,7 +22,7 @@ from tests.interop.packaged_cluster import Host, connect
 from tests.interop.processes import require_program, wait_until
 from tests.interop.releases import ROOT, debian_package
 from tests.interop.test_package_init import ADDRESSES, AS_ADMIN
-from tests.networks import temporary_network
+from tests.support.networks import temporary_network
 
 pytestmark = pytest.mark.slow
 

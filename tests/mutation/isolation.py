@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.networks import enter_own_network
+from tests.support.networks import enter_own_network
 
 CLONE_NEWNS = 0x00020000
 SYSTEM_DIRECTORIES = ("/etc", "/opt", "/run", "/usr", "/var/lib")

@@ -84,7 +84,7 @@ def _project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     tool = Path(__file__).parent
     shutil.copytree(tool, "tests/mutation", ignore=shutil.ignore_patterns("test_*"))
-    shutil.copy(tool.parent / "networks.py", "tests")
+    shutil.copytree(tool.parent / "support", "tests/support")
     write("tests/__init__.py")
     write("svcmesh/__init__.py")
     write("svcmesh/rules.py", SOURCE)
@@ -172,7 +172,9 @@ def test_changed_lines_include_new_files_but_not_moved_lines():
     assert 1 in lines["svcmesh/new.py"][0]
 
 
-@pytest.mark.parametrize("name", ["svcmesh/missing.py", "tests/networks.py", "svcmesh/rules.py:x"])
+@pytest.mark.parametrize(
+    "name", ["svcmesh/missing.py", "tests/support/networks.py", "svcmesh/rules.py:x"]
+)
 def test_name_that_is_not_a_source_file_is_rejected(name):
     with pytest.raises(SelectionError, match=name):
         named_lines([name])

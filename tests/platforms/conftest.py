@@ -2,7 +2,7 @@ import os
 
 import pytest
 
-from tests.networks import temporary_network
+from tests.support.networks import temporary_network
 
 
 @pytest.fixture

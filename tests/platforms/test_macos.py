@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.environment import download_environment
 from tests.interop.processes import Child, fetch, require_program, wait_until
+from tests.support.environment import download_environment
 
 pytestmark = pytest.mark.platforms
 

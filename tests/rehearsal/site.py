@@ -22,7 +22,7 @@ from tests.interop.manual import block, quoted
 from tests.interop.packaged_cluster import Host, attach, connect
 from tests.interop.processes import fetch, require_program, wait_until
 from tests.interop.test_monitoring import MONITORING
-from tests.networks import temporary_network
+from tests.support.networks import temporary_network
 
 ADDRESSES = {f"s{number}": f"10.0.0.{number}" for number in (1, 2, 3, 4)}
 ADDRESSES |= {"w1": "10.0.0.7", "w2": "10.0.0.8", "lb": "10.0.0.9", "spare": "10.0.0.10"}

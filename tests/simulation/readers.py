@@ -19,9 +19,9 @@ from svcmesh.integrations.templates.runner import Job
 from svcmesh.integrations.xds.messages import ENDPOINTS, METHOD
 from svcmesh.lib.golang.protobuf import text
 from svcmesh.net.api_connection import resolve_api_connection
-from tests.builders import new_template_runner
 from tests.simulation.kernel.event_loop import EventLoop
 from tests.simulation.kernel.processes import Process
+from tests.support.builders import new_template_runner
 
 HOST = "127.0.0.1"
 API = f"http://{HOST}:8500"

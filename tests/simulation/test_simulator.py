@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.interop.manual import PAGES
+from tests.project.test_docs import anchors
 from tests.simulation.model.runner import run_schedule
 from tests.simulation.model.schedules import random_schedule, shrink
-from tests.test_docs import anchors
 
 ROOT = Path(__file__).parents[2]
 

@@ -7,7 +7,7 @@ import pytest
 from svcmesh.acl.logins import read_config
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields
 from svcmesh.services.definitions.config_entries import parse_entry
-from tests.growth import FACTOR, RATIO_MAX, TRIALS, cpu_time_s
+from tests.support.growth import FACTOR, RATIO_MAX, TRIALS, cpu_time_s
 
 
 def parse_intentions(names: list[str]) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cli.bundle.copies import delete_old_copies, is_copy
-from tests.kernel_features import needs_nofollow
+from tests.support.kernel_features import needs_nofollow
 
 NAME = f"svcmesh-{'0a' * 16}"
 DAY_S = 86_400

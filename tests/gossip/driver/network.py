@@ -9,8 +9,8 @@ from gossip import Address, Gossip, GossipConfig, PoolConfig
 from gossip.driver import packets, runtime
 from gossip.driver.sockets import AddressFamily
 from gossip.wire import StreamEncoder
-from tests import virtual
 from tests.gossip.driver.pool import Witness
+from tests.support import virtual
 
 LATENCY_S = 1 / 1024
 CLIENT = Address("127.0.0.99", 7946)

@@ -11,7 +11,7 @@ from gossip import Address, MemberName, PoolConfig, StateError
 from gossip.driver.diagnosis import PINGS
 from gossip.driver.packets import ADDRESSES_MAX, SourceKeys
 from tests.gossip.driver.pool import FAST, PATIENT, started
-from tests.patience import until
+from tests.support.patience import until
 
 B = MemberName("b")
 OLD, NEW = b"o" * 16, b"n" * 32

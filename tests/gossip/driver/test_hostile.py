@@ -27,8 +27,8 @@ from tests.gossip.driver.pool import (
 from tests.gossip.machines import node
 from tests.gossip.wire.compressing import compressed
 from tests.gossip.wire.vectors import PACKETS, VECTORS
-from tests.patience import until
-from tests.stalls import max_lines_per_iteration
+from tests.support.patience import until
+from tests.support.stalls import max_lines_per_iteration
 
 
 def encoded(message: StreamMessage) -> bytes:

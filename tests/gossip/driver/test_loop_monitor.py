@@ -12,7 +12,7 @@ import pytest
 from gossip import LoopMonitor, WatchedEventLoop
 from gossip.driver.loop_monitor import WatchedSelector
 from tests.gossip.driver.pool import started
-from tests.patience import until
+from tests.support.patience import until
 
 
 @pytest.mark.parametrize("kind", [WatchedEventLoop, asyncio.SelectorEventLoop])

@@ -31,8 +31,8 @@ from tests.gossip.driver.pool import (
     open_descriptors,
     started,
 )
-from tests.networks import needs_ipv6
-from tests.patience import until
+from tests.support.networks import needs_ipv6
+from tests.support.patience import until
 
 ALIVE = MemberStatus.ALIVE
 

@@ -26,7 +26,7 @@ from gossip.serf.events import QueryId
 from gossip.wire import encode_serf
 from gossip.wire.messages import KeyResponse
 from tests.gossip.driver.pool import PATIENT, Witness, started
-from tests.patience import until
+from tests.support.patience import until
 
 OLD, NEW = b"o" * 16, b"n" * 32
 PATIENT_QUERIES = replace(PATIENT, serf=replace(PATIENT.serf, query_timeout_mult=500))

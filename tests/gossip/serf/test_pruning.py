@@ -3,7 +3,7 @@
 import pytest
 
 from gossip import GossipConfig, MemberStatus, lan, wan
-from tests.sampling import sampled
+from tests.support.sampling import sampled
 from tests.svcmesh.simulate.pools import Pool, status_of
 
 

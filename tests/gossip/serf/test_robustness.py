@@ -27,7 +27,7 @@ from gossip.wire.messages import (
 )
 from gossip.wire.serf import encode_serf
 from tests.gossip.machines import ME, NO_TAGS, NON_MEMBER, VSN, Bench, address
-from tests.sampling import given_sampled, sampled
+from tests.support.sampling import given_sampled, sampled
 
 MEMBERS_MAX = 6
 

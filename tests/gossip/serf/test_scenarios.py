@@ -22,7 +22,7 @@ from gossip.types import Address
 from svcmesh.simulate.member import SimulatedMember
 from svcmesh.simulate.network import Link
 from tests.gossip.machines import drop_reasons
-from tests.sampling import sampled
+from tests.support.sampling import sampled
 from tests.svcmesh.simulate.pools import Pool, events_of, status_of
 
 ALIVE, FAILED, LEFT = MemberStatus.ALIVE, MemberStatus.FAILED, MemberStatus.LEFT

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.interop.processes import require_program
-from tests.networks import CLONE_NEWNET
+from tests.support.networks import CLONE_NEWNET
 
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 ROUTER = "10.0.0.1"

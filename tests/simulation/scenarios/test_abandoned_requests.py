@@ -8,9 +8,9 @@ from contextlib import suppress
 
 import pytest
 
-from tests.garbage import track_cycles
 from tests.simulation.kernel.sockets import TcpSocket
 from tests.simulation.model.impatience import ImpatientClients
+from tests.support.garbage import track_cycles
 
 HTTPS, GRPC_TLS, RPC = 8501, 8503, 8300
 HANDSHAKE_STARTS = (b"\x16\x03\x01", b"\x16\x03\x01\x00\x05hello")

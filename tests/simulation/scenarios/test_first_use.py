@@ -5,7 +5,7 @@ from uuid import uuid4
 import pytest
 
 from tests.simulation.security import Security
-from tests.svcmesh.api.test_acl import METHOD, signed
+from tests.svcmesh.api.secured import METHOD, signed
 
 LEAF = "agent/connect/ca/leaf/web"
 

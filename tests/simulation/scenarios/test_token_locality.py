@@ -7,7 +7,7 @@ import pytest
 from svcmesh.net.rpc import RpcPool
 from svcmesh.net.rpc.token_context import TOKEN
 from tests.simulation.scenarios.test_federation import create_token, statuses
-from tests.svcmesh.api.test_acl import METHOD, signed
+from tests.svcmesh.api.secured import METHOD, signed
 
 pytestmark = pytest.mark.slow
 

@@ -15,9 +15,9 @@ from svcmesh.acl.token_sync import PollTokens
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.store.state.acl_component import AclComponent
-from tests import virtual
-from tests.builders import new_rpc_pool
-from tests.patience import until
+from tests.support import virtual
+from tests.support.builders import new_rpc_pool
+from tests.support.patience import until
 from tests.svcmesh.acl.test_token_cache import Servers
 from tests.svcmesh.acl.test_token_replica import OTHER, SECRET, Server, new_replica
 from tests.svcmesh.agent.acl_server import ADDRESS, acl_server

@@ -22,7 +22,7 @@ from svcmesh.errors import DecodeError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError
-from tests.builders import new_acl_resolver, new_rpc_pool
+from tests.support.builders import new_acl_resolver, new_rpc_pool
 from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.net.rpc.wire import handler_of
 

@@ -8,7 +8,8 @@ import pytest
 
 from gossip import KeyOperation
 from svcmesh.cluster.wan.wan_keys import KeyChange
-from tests.builders import new_acl_resolver
+from tests.support.builders import new_acl_resolver
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.acl.test_provisional_tokens import (
     SECRET,
     UNRELATED,
@@ -19,7 +20,6 @@ from tests.svcmesh.acl.test_provisional_tokens import (
 )
 from tests.svcmesh.api.direct import DirectApi, now
 from tests.svcmesh.store.restarted import RestartedServer, create, delete
-from tests.virtual import in_virtual_time
 
 KEY = bytes(32)
 

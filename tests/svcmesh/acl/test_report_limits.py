@@ -11,8 +11,8 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh.connection_reports import ConnectionReport
 from svcmesh.net.rpc import RpcError
+from tests.support.virtual import run
 from tests.svcmesh.net.rpc.wire import handler_of
-from tests.virtual import run
 
 
 def test_report_of_a_departed_agent_stops_counting_toward_the_size_limit(

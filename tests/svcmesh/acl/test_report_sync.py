@@ -16,10 +16,10 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.mesh.connection_reports import ConnectionReport
 from svcmesh.net.rpc import Address, RpcError
-from tests.builders import new_rpc_pool
+from tests.support.builders import new_rpc_pool
+from tests.support.virtual import run
 from tests.svcmesh.lib.disk.faults import FullDisk
 from tests.svcmesh.net.rpc.wire import handler_of
-from tests.virtual import run
 
 
 def report() -> ConnectionReport:

@@ -8,7 +8,7 @@ from svcmesh.acl.report_sync import SAVE_S
 from svcmesh.acl.reports import DenialReport, DenialReports
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from tests import virtual
+from tests.support import virtual
 from tests.svcmesh.acl.test_denials import WEB
 
 

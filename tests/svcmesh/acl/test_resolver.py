@@ -21,8 +21,8 @@ from svcmesh.acl.resolver import (
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from tests import virtual
-from tests.builders import new_acl_resolver
+from tests.support import virtual
+from tests.support.builders import new_acl_resolver
 from tests.svcmesh.acl.test_agent_tokens import configured, with_tokens
 from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.api.fakes import config

@@ -16,7 +16,7 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import Address, ErrorCode, RpcError, RpcTimeoutError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
-from tests import virtual
+from tests.support import virtual
 from tests.svcmesh.acl.test_agent_tokens import configured
 
 SERVERS = [(f"s{number}", 1) for number in range(3)]

@@ -13,8 +13,8 @@ from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.client import StoreClient
-from tests.builders import new_forwarder, new_rpc_pool
-from tests.patience import until
+from tests.support.builders import new_forwarder, new_rpc_pool
+from tests.support.patience import until
 from tests.svcmesh.api.client import Answer, Client
 
 ADDRESS = f"127.47.{os.getpid() >> 8 & 255}.{os.getpid() & 255}"

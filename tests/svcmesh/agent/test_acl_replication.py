@@ -29,8 +29,8 @@ from svcmesh.store.state import ACCESS
 from svcmesh.store.state.acl_component import AclComponent, pack_acls
 from svcmesh.store.state.cluster_version import ACCESS_KEY
 from svcmesh.store.state.commands import AclBootstrap, AclDelete, AclSet
-from tests.builders import new_acl_resolver
-from tests.patience import until
+from tests.support.builders import new_acl_resolver
+from tests.support.patience import until
 from tests.svcmesh.acl.test_resolver import resolver_for
 from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.api.fake_store import FakeStoreParts

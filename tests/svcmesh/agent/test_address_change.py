@@ -10,9 +10,9 @@ from svcmesh.agent import address_change
 from svcmesh.agent.address_change import AddressMonitor, new_address
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.interfaces import InterfaceAddress
-from tests.patience import until
+from tests.support.patience import until
+from tests.support.task_limit import at_task_limit
 from tests.svcmesh.config.hosts import on_interface
-from tests.task_limit import at_task_limit
 
 LOOPBACK = on_interface("lo", "127.0.0.1/8", "loopback")
 

@@ -17,9 +17,9 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.migration.host.preflight import advice
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.tls.client_ca import ClientCa, generate_key
+from tests.support.virtual import run
 from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 from tests.svcmesh.net.rpc.wire import handler_of
-from tests.virtual import run
 
 HOUR_S = 3600.0
 

@@ -12,7 +12,7 @@ from svcmesh.config.reloading import reload_config
 from svcmesh.config.settings.agent import SETTINGS
 from svcmesh.config.stamps import Stamps
 from svcmesh.errors import ConfigError
-from tests.patience import until
+from tests.support.patience import until
 
 
 class Reloader:

@@ -14,7 +14,7 @@ from svcmesh.config import load_config
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.services.persistence import REGISTRATIONS
-from tests.patience import until
+from tests.support.patience import until
 from tests.svcmesh.agent.acl_server import ADDRESS, ROOT
 from tests.svcmesh.services.world import service, ttl
 

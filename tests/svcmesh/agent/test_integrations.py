@@ -12,7 +12,7 @@ from svcmesh.config import load_config
 from svcmesh.integrations.xds.messages import ENDPOINTS, METHOD
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.golang.protobuf import text
-from tests.networks import OWN_ADDRESS as ADDRESS
+from tests.support.networks import OWN_ADDRESS as ADDRESS
 from tests.svcmesh.integrations.docker.fake_docker import Docker, container
 
 AGENT = f"http://{ADDRESS}:8500/v1"

@@ -14,8 +14,8 @@ from svcmesh.agent.joining import Joining
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.config import load_config
-from tests.builders import new_joiner
-from tests.patience import until
+from tests.support.builders import new_joiner
+from tests.support.patience import until
 
 
 @pytest.mark.parametrize(

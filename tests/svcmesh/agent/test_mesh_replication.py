@@ -30,8 +30,8 @@ from svcmesh.mesh.records import SETTINGS, Intention, Leaf
 from svcmesh.mesh.replica import WAIT_S
 from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.store.results import NoLeaderError
-from tests import virtual
-from tests.builders import new_mesh_endpoint
+from tests.support import virtual
+from tests.support.builders import new_mesh_endpoint
 from tests.svcmesh.acl.test_resolver import resolver_for
 from tests.svcmesh.agent.test_acl_replication import make_resolver
 from tests.svcmesh.api.acl_fakes import Tokens

@@ -13,9 +13,9 @@ from svcmesh.net.http.listeners import TcpAddress, listen_early, listener_names
 from svcmesh.net.http.settings import UnixSocketSettings
 from svcmesh.net.rpc.pool import _connect_socket
 from svcmesh.store.server.status import fetch_status
-from tests.builders import new_rpc_pool
-from tests.networks import OWN_ADDRESS
-from tests.patience import until
+from tests.support.builders import new_rpc_pool
+from tests.support.networks import OWN_ADDRESS
+from tests.support.patience import until
 from tests.svcmesh.net.tls.certificates import make_certificate
 
 RPC, HTTP = 8300, 8500

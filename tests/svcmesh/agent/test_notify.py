@@ -15,8 +15,8 @@ from svcmesh.config import load_config
 from svcmesh.dns import server as dns_server
 from svcmesh.dns.readiness import DnsReadiness
 from svcmesh.lib.disk.data_dir import DataDir
-from tests.networks import OWN_ADDRESS
-from tests.patience import until
+from tests.support.networks import OWN_ADDRESS
+from tests.support.patience import until
 
 
 @pytest.mark.parametrize("is_abstract", [False, True])

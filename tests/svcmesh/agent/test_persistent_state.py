@@ -31,8 +31,8 @@ from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.time_slicing import TimeSlicer
-from tests import virtual
-from tests.patience import until
+from tests.support import virtual
+from tests.support.patience import until
 
 CONFIG = load_config({"dev": True}, [])
 

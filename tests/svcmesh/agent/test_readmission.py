@@ -9,7 +9,7 @@ import pytest
 from gossip.serf.events import UserPayloadReceived
 from gossip.types import Address, MemberName, Peer
 from svcmesh.agent.readmission import READMISSION_PREFIX, Readmission
-from tests import virtual
+from tests.support import virtual
 
 SENDER = {"node_id": "two", "name": "s2", "address": ["10.0.0.2", 8301]}
 INVITATION = {"sender": SENDER, "datacenter": "dc1", "is_invitation": True, "lineage": ["a"]}

@@ -34,7 +34,7 @@ from svcmesh.store.server.transport import RaftMessage
 from svcmesh.store.state import encode_command
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
-from tests.builders import new_acl_resolver
+from tests.support.builders import new_acl_resolver
 from tests.svcmesh.acl.test_resolver import resolver_for
 from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.net.rpc.simulated_pool import outcome_of

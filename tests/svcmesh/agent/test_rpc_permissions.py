@@ -16,7 +16,7 @@ from svcmesh.net.rpc import AllowedCallers, Notification, Rpc, RpcError
 from svcmesh.net.rpc.packing import pack
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.server.status import GetRaftStatus
-from tests.builders import new_rpc_pool, raft_status
+from tests.support.builders import new_rpc_pool, raft_status
 from tests.svcmesh.agent import rpc_table
 from tests.svcmesh.agent.acl_server import ADDRESS, acl_server
 from tests.svcmesh.agent.rpc_table import type_name

@@ -23,7 +23,7 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.net.tls.client_ca import ClientCa, generate_key
 from svcmesh.net.tls.cluster_ca import ClusterCa, create_cluster_ca
 from svcmesh.net.tls.contexts import TlsMaterial
-from tests.builders import new_servers
+from tests.support.builders import new_servers
 from tests.svcmesh.net.rpc.wire import RawMethods, raw
 from tests.svcmesh.net.tls.certificates import make_certificate
 

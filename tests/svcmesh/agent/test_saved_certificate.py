@@ -13,7 +13,7 @@ from svcmesh.errors import ConfigError, SvcmeshError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import ErrorCode, RpcError
-from tests.virtual import run
+from tests.support.virtual import run
 
 ISSUED = auto_encrypt.Issued(b"new", "ca", life_s=1.0)
 UNSIGNED = RpcError(ErrorCode.UNSIGNED, "no leader")

@@ -11,7 +11,7 @@ from svcmesh.agent.server_certificate import ServerCertificate, check_tls_files
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.errors import ConfigError
 from svcmesh.net.tls.cluster_ca import ClusterCa, create_cluster_ca
-from tests.patience import until
+from tests.support.patience import until
 from tests.svcmesh.agent.enrollment.server import running_server
 
 NAMES = ("server.dc1.svcmesh", "server.dc1.consul")

@@ -11,9 +11,9 @@ from svcmesh.config import load_config
 from svcmesh.dns import readiness, startup
 from svcmesh.lib.disk.data_dir import DataDir
 from tests.dnsserver.fakes import query
-from tests.dnsserver.test_server import ask_udp
-from tests.networks import OWN_ADDRESS
-from tests.patience import until
+from tests.dnsserver.sockets import ask_udp
+from tests.support.networks import OWN_ADDRESS
+from tests.support.patience import until
 
 ACL = 'acl { enabled = true, default_policy = "%s", tokens { initial_management = "root" } }'
 

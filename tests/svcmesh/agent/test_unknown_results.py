@@ -37,8 +37,8 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.net.api_connection import resolve_api_connection
 from svcmesh.net.rpc import ErrorCode, Rpc, RpcError, RpcPool
 from svcmesh.queries.codec import ExecuteNamedQuery, ExecuteQuery, pack_query
-from tests.builders import new_instances, new_rpc_pool, new_template_runner
-from tests.patience import until
+from tests.support.builders import new_instances, new_rpc_pool, new_template_runner
+from tests.support.patience import until
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.queries.records import query_record
 

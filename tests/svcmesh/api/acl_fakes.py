@@ -10,7 +10,7 @@ from svcmesh.catalog.records import CheckRecord, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from tests.builders import new_acl_resolver
+from tests.support.builders import new_acl_resolver
 from tests.svcmesh.api.client import Answer, Client
 from tests.svcmesh.api.fakes import FakeAgent, config
 

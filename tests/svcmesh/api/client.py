@@ -13,7 +13,7 @@ from svcmesh.agent.migration import cutover_routes
 from svcmesh.api import HttpApi
 from svcmesh.api.common.endpoints import Endpoint
 from svcmesh.net.http.listeners import TcpAddress
-from tests.builders import new_http_api
+from tests.support.builders import new_http_api
 from tests.svcmesh.api.fakes import FakeAgent
 
 

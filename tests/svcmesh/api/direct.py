@@ -8,7 +8,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.net.http.encoding import error_response
 from svcmesh.net.http.messages import Request, await_result
 from svcmesh.net.http.routing import split_target
-from tests.builders import new_http_api
+from tests.support.builders import new_http_api
 from tests.svcmesh.api.client import Answer
 from tests.svcmesh.api.fakes import FakeAgent
 

@@ -8,7 +8,7 @@ from uuid import UUID
 
 import pytest
 
-from tests.svcmesh.api.test_acl import PEM, Caller, run_as_root
+from tests.svcmesh.api.secured import PEM, Caller, run_as_root
 
 Json = dict[str, Any]
 NAMES = ("web", "db", "api-2", "z", "a_b")

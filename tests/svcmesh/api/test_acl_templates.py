@@ -5,7 +5,7 @@ import pytest
 from svcmesh.acl.records import GLOBAL_READ_ONLY
 from svcmesh.acl.rules import parse_policy
 from svcmesh.acl.templates import TEMPLATES, Template
-from tests.svcmesh.api.test_acl import METHOD, Caller, run_as_root, signed
+from tests.svcmesh.api.secured import METHOD, Caller, run_as_root, signed
 
 WEB = {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "web"}}
 

@@ -7,7 +7,7 @@ import pytest
 
 from svcmesh.net.rpc import OutcomeUnknownError, RpcClosedError
 from svcmesh.store.forwarding.acl import AclStore
-from tests.builders import new_forwarder
+from tests.support.builders import new_forwarder
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool

@@ -18,13 +18,13 @@ from svcmesh.net.http.connection import PIPELINE_BATCH, Connection
 from svcmesh.net.http.responses import COMPRESS_INLINE_BYTES_MAX
 from svcmesh.net.http.singleflight import RETAIN_S
 from svcmesh.telemetry.metrics import Series
-from tests.builders import new_acl_resolver, new_http_api
-from tests.sampling import sampled
+from tests.support.builders import new_acl_resolver, new_http_api
+from tests.support.sampling import sampled
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, external
 from tests.svcmesh.api.direct import now
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent, config
 from tests.svcmesh.net.http.wire import head_lines
-from tests.virtual import in_virtual_time
 
 WEB = "/v1/health/service/web"
 SERVICES = ["web", "web", "Web", "db", "a.b_c-1"]

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from svcmesh.catalog.records import CheckRecord, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, OwnNode
 from svcmesh.config import AgentConfig
-from tests.sampling import given_sampled
+from tests.support.sampling import given_sampled
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent
 

@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 
 from svcmesh.api import unsupported
 from svcmesh.store.state.reads import AutopilotGet, KvList, SessionList
-from tests.builders import new_http_api
-from tests.sampling import given_sampled
+from tests.support.builders import new_http_api
+from tests.support.sampling import given_sampled
 from tests.svcmesh.api import test_fuzz as seeds
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent, config

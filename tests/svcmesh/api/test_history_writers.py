@@ -4,7 +4,7 @@ import pytest
 
 from cli.commands.changes import report_lines
 from svcmesh.catalog.view.change_log import DETAILED, Change, ChangeKind
-from tests.builders import new_change_log
+from tests.support.builders import new_change_log
 from tests.svcmesh.agent.acl_server import ROOT, acl_server
 
 QUERY = {"Name": "geo", "Service": {"Service": "db"}}

@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 
 from gossip import KeyOperation, KeyReport, MemberName, TooLargeError
-from tests.patience import until
+from tests.support.patience import until
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent, FakePool
 

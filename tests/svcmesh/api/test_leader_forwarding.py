@@ -11,11 +11,11 @@ from svcmesh.mesh.state import MeshUnknownError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.results import NoLeaderError
-from tests import virtual
-from tests.builders import new_forwarder, new_http_api
+from tests.support import virtual
+from tests.support.builders import new_forwarder, new_http_api
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_acl import ROOT, agent_with_acls, with_tokens
+from tests.svcmesh.api.secured import ROOT, agent_with_acls, with_tokens
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 from tests.svcmesh.store.forwarding.test_hung_server import SERVERS

@@ -22,9 +22,9 @@ from svcmesh.lib.loop import bounded_dict
 from svcmesh.net.http import cache
 from svcmesh.net.http.routing import RequestContext
 from svcmesh.store.state import prefixes
-from tests.growth import FACTOR, RATIO_MAX, TRIALS, interrupted_if_stuck
+from tests.support.growth import FACTOR, RATIO_MAX, TRIALS, interrupted_if_stuck
 from tests.svcmesh.api.client import all_endpoints, serving
-from tests.svcmesh.api.test_acl import ROOT, agent_with_acls, with_tokens
+from tests.svcmesh.api.secured import ROOT, agent_with_acls, with_tokens
 from tests.svcmesh.api.test_fuzz_routes import ENDLESS, SEEDS
 
 CHARS = 12_000

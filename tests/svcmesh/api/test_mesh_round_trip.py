@@ -9,7 +9,7 @@ from urllib.parse import quote
 import pytest
 
 from svcmesh.services.definitions.services import parse_service_definition
-from tests.sampling import sampled
+from tests.support.sampling import sampled
 from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 

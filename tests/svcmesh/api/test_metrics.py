@@ -17,7 +17,7 @@ from svcmesh.diagnostics.detectors.agent import AgentFacts
 from svcmesh.diagnostics.findings import Facts
 from svcmesh.net.rpc import Callers
 from svcmesh.telemetry.metrics import LONGEST_STALL, Metrics, MetricsRuntime, Series
-from tests.kernel_features import needs_proc_limits
+from tests.support.kernel_features import needs_proc_limits
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent, member
 

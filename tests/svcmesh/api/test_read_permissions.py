@@ -19,7 +19,7 @@ from svcmesh.net.http import dispatch
 from svcmesh.net.http.routing import split_target
 from svcmesh.store.state.commands import KvSet
 from svcmesh.telemetry.metrics import Series
-from tests.patience import DEADLINE_S, until
+from tests.support.patience import DEADLINE_S, until
 from tests.svcmesh.agent.acl_server import ADDRESS, ROOT, acl_server
 from tests.svcmesh.api.markers import KINDS, NAME, MarkedObjects, markers_in
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.sampling import sampled
+from tests.support.sampling import sampled
 from tests.svcmesh.api.client import Client, run
 from tests.svcmesh.api.fakes import FakeAgent
 

@@ -8,7 +8,7 @@ from svcmesh.api.common.forwarded_messages import LeaderRequest, PackedRequest, 
 from svcmesh.api.routes import LEADERLESS_S
 from svcmesh.net.rpc import ErrorCode
 from svcmesh.store.results import NoLeaderError
-from tests import virtual
+from tests.support import virtual
 from tests.svcmesh.api.client import http_api
 from tests.svcmesh.api.fakes import FakeAgent, config
 from tests.svcmesh.net.rpc.simulated_pool import outcome_of

@@ -18,7 +18,7 @@ from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.mesh.connection_stats import ConnectionStats
 from svcmesh.mesh.records import Intention
-from tests.stalls import max_lines_per_iteration
+from tests.support.stalls import max_lines_per_iteration
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.sampling import sampled
+from tests.support.sampling import sampled
 from tests.svcmesh.api.client import Client, run
 from tests.svcmesh.api.fakes import FakeAgent
 

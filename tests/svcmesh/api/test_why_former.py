@@ -6,7 +6,7 @@ from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.why_former import former_instances
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.lib.loop.steps import run_to_completion
-from tests.builders import new_change_log
+from tests.support.builders import new_change_log
 from tests.svcmesh.acl.test_name_spellings import authorizer_of
 
 DEREGISTERED = Change(1.0, ChangeKind.DEREGISTERED, "n1", service="web", service_id="web")

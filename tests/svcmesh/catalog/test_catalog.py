@@ -30,7 +30,7 @@ from svcmesh.catalog.replica.messages import Summary
 from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.catalog.view.change_entries import Delay
 from svcmesh.errors import NameReservedError, StorageError
-from tests.virtual import in_virtual_time
+from tests.support.virtual import in_virtual_time
 
 SOURCE = Address("10.0.0.2", 1)
 WEB = ServiceRecord("web", "web")

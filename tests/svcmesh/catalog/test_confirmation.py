@@ -23,7 +23,7 @@ from svcmesh.errors import StorageError
 from svcmesh.net.rpc import Address, RpcError, RpcPool
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.routing.definition import parse_policy
-from tests import virtual
+from tests.support import virtual
 from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 

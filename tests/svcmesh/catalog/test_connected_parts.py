@@ -15,7 +15,7 @@ from svcmesh.catalog.external.repair import ExternalRepair
 from svcmesh.catalog.inbox import Inbox
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
-from tests.virtual import in_virtual_time
+from tests.support.virtual import in_virtual_time
 
 IDS = {name: f"{name * 8}-0000-0000-0000-000000000000" for name in "ab"}
 PADDING = {"padding": "x" * 500}

@@ -7,8 +7,8 @@ import pytest
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import Body, CheckRecord, NodeRecord, ServiceRecord
-from tests.patience import until
-from tests.virtual import in_virtual_time
+from tests.support.patience import until
+from tests.support.virtual import in_virtual_time
 
 LOCAL_ID = "aaaaaaaa-0000-4000-8000-000000000000"
 BODIES: tuple[Body, ...] = (

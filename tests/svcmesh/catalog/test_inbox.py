@@ -8,7 +8,7 @@ from gossip.types import Address
 from svcmesh.catalog import inbox
 from svcmesh.catalog.replica.codec import encode_envelope
 from svcmesh.catalog.replica.messages import Ack, Compare, Detour, Envelope, Pages, Relay
-from tests.virtual import in_virtual_time
+from tests.support.virtual import in_virtual_time
 
 PAGE_BYTES = 49_152
 

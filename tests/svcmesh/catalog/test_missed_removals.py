@@ -8,8 +8,8 @@ from gossip.types import Address
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import Kind, NodeRecord, ServiceRecord
-from tests import virtual
-from tests.patience import until
+from tests.support import virtual
+from tests.support.patience import until
 
 
 async def departure_on_a_peer(has_returned, is_alone, crash):

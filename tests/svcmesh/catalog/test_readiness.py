@@ -6,8 +6,8 @@ import pytest
 
 from svcmesh.catalog.readiness import Contact, Doubt, Readiness, State
 from svcmesh.catalog.replica.repair.sync_stages import Sync
-from tests import virtual
-from tests.memory import retained_bytes
+from tests.support import virtual
+from tests.support.memory import retained_bytes
 
 
 async def test_wait_returns_true_when_the_catalog_becomes_ready() -> None:

@@ -8,8 +8,8 @@ from textwrap import dedent
 
 import pytest
 
-from tests.patience import DEADLINE_S
-from tests.sampling import sampled
+from tests.support.patience import DEADLINE_S
+from tests.support.sampling import sampled
 from tests.svcmesh.client.fakes import AgentThread
 from tests.svcmesh.client.test_transport import server_context
 

@@ -16,7 +16,7 @@ from svcmesh.client import (
     RequestRefusedError,
 )
 from svcmesh.store.results import MAY_HAPPEN, NO_LEADER
-from tests.patience import until
+from tests.support.patience import until
 from tests.svcmesh.client.fakes import EAGER, agent_and_client
 
 DISCONNECT, HANG = (0, "disconnect"), (0, "hang")

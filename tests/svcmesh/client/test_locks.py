@@ -25,9 +25,9 @@ from svcmesh.client import (
 from svcmesh.client.lockkeys import MUTEX_FLAGS, Attempt, Kv, MutexKey
 from svcmesh.client.transport import Transport
 from svcmesh.net.api_connection import resolve_api_connection
-from tests.patience import DEADLINE_S, until
+from tests.support.patience import DEADLINE_S, until
+from tests.support.virtual import run
 from tests.svcmesh.client.fakes import EAGER, FakeAgent, agent_and_client
-from tests.virtual import run
 
 
 class Clock:

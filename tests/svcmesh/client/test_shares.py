@@ -21,7 +21,7 @@ from svcmesh.client import (
     ServiceQuery,
 )
 from svcmesh.client.policies import Policy
-from tests.patience import until
+from tests.support.patience import until
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.test_routing import add

@@ -15,7 +15,7 @@ import pytest
 from svcmesh.client import AgentUnreachableError, AsyncClient, HealthStatus, Registration, sharing
 from svcmesh.client.sharing import LEAVING, Holder, HolderState
 from svcmesh.net.api_connection import parse_address
-from tests.patience import until
+from tests.support.patience import until
 from tests.svcmesh.client.fakes import EAGER, FakeAgent, agent_and_client
 
 WEB = Registration("web", port=80, ttl_s=1.0)

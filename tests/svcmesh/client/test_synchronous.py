@@ -23,7 +23,7 @@ from svcmesh.client import (
     Registration,
 )
 from tests.interop.processes import wait_until
-from tests.patience import DEADLINE_S
+from tests.support.patience import DEADLINE_S
 from tests.svcmesh.client.fakes import EAGER, AgentThread
 
 

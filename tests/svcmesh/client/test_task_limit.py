@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
-from tests.patience import until
+from tests.support.patience import until
+from tests.support.task_limit import at_task_limit
 from tests.svcmesh.client.fakes import EAGER, agent_and_client
-from tests.task_limit import at_task_limit
 
 
 async def test_picker_with_a_cache_follows_changes_while_no_thread_can_start(tmp_path):

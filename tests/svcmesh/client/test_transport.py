@@ -12,7 +12,7 @@ import pytest
 from svcmesh.client import AgentUnreachableError, AsyncClient, RequestRefusedError, TlsFiles
 from svcmesh.client.transport import Transport
 from svcmesh.net.api_connection import parse_address, resolve_api_connection
-from tests.patience import DEADLINE_S, until
+from tests.support.patience import DEADLINE_S, until
 from tests.svcmesh.client.fakes import EAGER, FakeAgent
 from tests.svcmesh.net.http.test_listeners import make_certificate
 

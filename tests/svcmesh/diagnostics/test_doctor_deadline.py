@@ -11,7 +11,7 @@ from gossip.swim.hubs.topology import Topology
 from gossip.types import Address
 from svcmesh.diagnostics.detectors.agent import AgentFacts
 from svcmesh.diagnostics.doctor import OPEN_TESTS_MAX, Doctor
-from tests.virtual import VirtualLoop
+from tests.support.virtual import VirtualLoop
 
 ADDRESS = Address("10.0.0.1", 8301)
 

@@ -16,7 +16,7 @@ from svcmesh.catalog.replica.changes import ExternalNode, NodeBound, OwnNode, Vi
 from svcmesh.catalog.replica.changes import RecordChanged as Changed
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.instances import ExplainedInstance, Explainer
-from tests.builders import new_change_log
+from tests.support.builders import new_change_log
 
 N1, N2 = OwnNode(NodeId("id-1")), OwnNode(NodeId("id-2"))
 

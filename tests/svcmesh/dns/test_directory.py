@@ -37,13 +37,13 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.routing.answers import instance_answer
-from tests.builders import (
+from tests.dnsserver.fakes import Client, query
+from tests.support.builders import (
     new_acl_resolver,
     new_catalog_directory,
     new_remote_dns_endpoint,
     reconfigure_directory,
 )
-from tests.dnsserver.fakes import Client, query
 from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.net.rpc.wire import handler_of
 

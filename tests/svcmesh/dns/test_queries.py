@@ -28,8 +28,8 @@ from svcmesh.queries.execution import QueryEngine, QueryNotFoundError
 from svcmesh.queries.failover import Requester
 from svcmesh.queries.prepared import PreparedQueries
 from svcmesh.queries.result_cache import QueryResult, QueryUnavailableError
-from tests.builders import new_catalog_directory
 from tests.dnsserver.fakes import Client
+from tests.support.builders import new_catalog_directory
 from tests.svcmesh.queries.records import query_record
 
 

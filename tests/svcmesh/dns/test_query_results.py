@@ -15,7 +15,7 @@ from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.queries.execution import QueryEngine
 from svcmesh.queries.failover import Requester
 from svcmesh.queries.result_cache import QueryResult
-from tests.builders import new_catalog_directory, reconfigure_directory
+from tests.support.builders import new_catalog_directory, reconfigure_directory
 from tests.svcmesh.dns.test_queries import World
 from tests.svcmesh.queries.records import query_record
 

@@ -14,10 +14,10 @@ from svcmesh.dns.remote_codec import FoundInstances, LookupService, digest_of
 from svcmesh.dns.remote_differences import fetch_by_difference
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import CALLER, TOKEN
-from tests.builders import new_remote_dns_endpoint
+from tests.support.builders import new_remote_dns_endpoint
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.dns.test_remote import RemoteDatacenter
 from tests.svcmesh.dns.test_shared_watches import Tokens
-from tests.virtual import in_virtual_time
 
 
 def reader_of(node_prefix):

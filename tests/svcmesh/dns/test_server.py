@@ -16,10 +16,10 @@ from svcmesh.dns.server import UNRESOLVED_REPORT_S, WARM_UP_S_MAX, DnsRuntime
 from svcmesh.dns.sockets import dns_socket_names
 from svcmesh.net.rpc.token_context import TOKEN
 from tests.dnsserver.fakes import Client, wire_name
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.fakes import DEFAULT_CONFIG, config
 from tests.svcmesh.dns.test_remote import RemoteDatacenter, web
 from tests.svcmesh.routing.fakes import set_policy
-from tests.virtual import in_virtual_time
 
 
 class Agent:

@@ -1,8 +1,7 @@
 """A client agent that has not synced yet asks a server."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from functools import wraps
+from collections.abc import Callable
 from random import Random
 from typing import Any
 
@@ -21,14 +20,10 @@ from svcmesh.dns.readiness import UNREADY_S_MAX, WAIT_S, DnsReadiness
 from svcmesh.dns.startup import StartupLookups
 from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.net.rpc.token_context import TOKEN
-from tests import virtual
-from tests.builders import new_catalog_directory
 from tests.dnsserver.fakes import NOW_UTC, decode, query
+from tests.support.builders import new_catalog_directory
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.dns.test_remote import A, RemoteDatacenter
-
-
-def virtual_time(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
-    return wraps(test)(lambda **arguments: virtual.run(test(**arguments)))
 
 
 class Server(RemoteDatacenter):
@@ -82,7 +77,7 @@ class StartingAgent:
         return found, round(loop.time() - started_at, 1)
 
 
-@virtual_time
+@in_virtual_time
 async def test_server_answers_until_the_agent_has_synced() -> None:
     agent = StartingAgent()
     for name in ("web.service", "blue.web.service.dc2", "n1.node"):
@@ -95,7 +90,7 @@ async def test_server_answers_until_the_agent_has_synced() -> None:
     assert await agent.ask() == ("10.0.0.9", 0)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     "state",
     [
@@ -117,7 +112,7 @@ async def test_query_waits_and_fails_if_no_synced_server_answers(state: dict[str
     await agent.lookups.close()
 
 
-@virtual_time
+@in_virtual_time
 async def test_waiting_query_is_answered_once_a_server_is_reachable() -> None:
     agent = StartingAgent()
     agent.server.failure = UnreachableError()
@@ -129,7 +124,7 @@ async def test_waiting_query_is_answered_once_a_server_is_reachable() -> None:
     assert await agent.ask() == ("SERVFAIL", 0)
 
 
-@virtual_time
+@in_virtual_time
 async def test_name_above_a_dotted_tag_exists() -> None:
     agent = StartingAgent()
     agent.server.service("web-1", tags=("v1.2",))
@@ -137,14 +132,14 @@ async def test_name_above_a_dotted_tag_exists() -> None:
         assert await agent.ask(name) == ("NOERROR", 0)
 
 
-@virtual_time
+@in_virtual_time
 async def test_own_service_that_the_server_lacks_is_not_nxdomain() -> None:
     agent = StartingAgent()
     agent.add_local("mine")
     assert await agent.ask("mine.service") == ("SERVFAIL", WAIT_S)
 
 
-@virtual_time
+@in_virtual_time
 async def test_agents_own_acl_rules_and_only_passing_apply() -> None:
     agent = StartingAgent()
     agent.authorizer = None

@@ -13,7 +13,7 @@ from svcmesh.catalog.local_node import LocalNode
 from svcmesh.dns.server import DnsRuntime
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from tests.builders import new_acl_resolver
+from tests.support.builders import new_acl_resolver
 from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.api.fakes import config
 from tests.svcmesh.dns.test_remote import BLUE, A, RemoteDatacenter, cached_count, web

@@ -4,7 +4,7 @@ from contextlib import suppress
 from svcmesh.mesh.bootstrap_entries import POLL_S, write_missing
 from svcmesh.mesh.records import Intention, key_of
 from svcmesh.services.definitions.config_entries import ServiceDefaults, ServiceIntentions, Source
-from tests import virtual
+from tests.support import virtual
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 
 

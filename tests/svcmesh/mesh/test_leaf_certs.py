@@ -19,7 +19,7 @@ from svcmesh.mesh.records import SETTINGS, Leaf
 from svcmesh.mesh.signing import OwnServers
 from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.net.rpc.token_context import TOKEN
-from tests.builders import new_mesh_endpoint
+from tests.support.builders import new_mesh_endpoint
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 
 HOUR_S = 3600.0

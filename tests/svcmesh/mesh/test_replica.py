@@ -21,11 +21,11 @@ from svcmesh.mesh.state import MeshUnknownError
 from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.store.results import NoLeaderError
-from tests.builders import new_mesh_endpoint
+from tests.support.builders import new_mesh_endpoint
+from tests.support.virtual import run
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
 from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
-from tests.virtual import run
 
 SERVER = ("10.0.0.1", 8300)
 

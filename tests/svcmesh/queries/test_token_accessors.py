@@ -10,7 +10,7 @@ from svcmesh.catalog.records import QueryRecord
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.queries.token_accessors import TokenAccessorRewriter
-from tests.builders import new_acl_resolver
+from tests.support.builders import new_acl_resolver
 from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.api.fakes import FakeAgent, FakeRecords
 

@@ -9,7 +9,7 @@ import pytest
 from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.raft.config import RaftConfig
 from svcmesh.store.state.cluster_version import LATEST
-from tests.builders import new_selected_cluster
+from tests.support.builders import new_selected_cluster
 from tests.svcmesh.raft.checkers import check_linearizable
 from tests.svcmesh.raft.world import Founder, GroupServer, World
 

@@ -11,7 +11,7 @@ from svcmesh.catalog.records import SERVICE_MAINTENANCE_PREFIX, Locality, NodeId
 from svcmesh.catalog.replica.changes import NodeHealthChanged
 from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.dns.remote_codec import LookupLocalService
-from tests.builders import new_remote_dns_endpoint
+from tests.support.builders import new_remote_dns_endpoint
 from tests.svcmesh.api.acl_fakes import rules
 from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.routing.fakes import delete_policy

@@ -13,7 +13,7 @@ from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.dns.readiness import DnsReadiness
 from svcmesh.dns.startup import StartupLookups
 from svcmesh.net.rpc import Rpc
-from tests.builders import new_catalog_directory, new_remote_dns_endpoint
+from tests.support.builders import new_catalog_directory, new_remote_dns_endpoint
 from tests.svcmesh.net.rpc.wire import handler_of, received
 from tests.svcmesh.routing.fakes import delete_policy
 from tests.svcmesh.routing.world import World, in_world

@@ -20,8 +20,8 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.routing.remote import RemoteTargets
 from svcmesh.routing.router import UNRESTRICTED, Router
-from tests import virtual
-from tests.builders import new_catalog_directory, new_remote_names, reconfigure_directory
+from tests.support import virtual
+from tests.support.builders import new_catalog_directory, new_remote_names, reconfigure_directory
 from tests.svcmesh.dns.test_remote import RemoteDatacenter
 from tests.svcmesh.routing.fakes import set_policy
 

@@ -16,7 +16,7 @@ from svcmesh.services.definitions.services import parse_service_definition
 from svcmesh.services.persistence import REGISTRATIONS, load_persisted
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.probes.tcp import TcpProbe
-from tests.builders import new_local_state
+from tests.support.builders import new_local_state
 
 WRITE_S = 0.01
 PROBE_S = 0.5

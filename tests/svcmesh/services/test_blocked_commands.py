@@ -8,8 +8,8 @@ from svcmesh.catalog.records import HealthStatus
 from svcmesh.services.probes.docker import DockerProbe
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.validation import ScriptPolicy
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.services.host import defined
-from tests.virtual import in_virtual_time
 
 
 def service(name):

@@ -14,7 +14,7 @@ from svcmesh.services.checks import runner
 from svcmesh.services.persistence import LastState, PersistedState, load_persisted
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.probes.tcp import TcpProbe
-from tests.patience import until
+from tests.support.patience import until
 from tests.svcmesh.services.checks.tables import CRITICAL, PASSING, check
 from tests.svcmesh.services.world import Published, local_state, play, service, ttl
 

@@ -12,10 +12,10 @@ from svcmesh.services import local as local_module
 from svcmesh.services.definitions.checks import Alias
 from svcmesh.services.persistence import load_creations
 from svcmesh.services.probes.script import ScriptProbe
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.services.checks.tables import CRITICAL, PASSING, check
 from tests.svcmesh.services.host import defined, settle
 from tests.svcmesh.services.world import persisted_check_ids, service, ttl
-from tests.virtual import in_virtual_time
 
 WEB = service("web", 80, ttl("c", "web"))
 

@@ -14,8 +14,8 @@ from svcmesh.services import damage
 from svcmesh.services.definitions.services import parse_service_definition
 from svcmesh.services.local import LocalSettings
 from svcmesh.services.persistence import REGISTRATIONS, load_persisted
-from tests.builders import new_local_state
-from tests.patience import until
+from tests.support.builders import new_local_state
+from tests.support.patience import until
 from tests.svcmesh.services.world import Published, service, ttl
 
 CONFIGURED = [service("db", 5432)]

@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from svcmesh.services import last_states
 from svcmesh.services.last_states import RESTART_S, SAVE_PAUSE_S
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.services.checks.tables import CRITICAL, PASSING, WARNING, check, ttl_check
 from tests.svcmesh.services.host import PROBE_S, Host, settle
 from tests.svcmesh.services.world import ttl
-from tests.virtual import in_virtual_time
 
 HOURLY = check(interval_s=3600.0)
 

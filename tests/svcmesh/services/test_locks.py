@@ -8,8 +8,8 @@ import pytest
 from svcmesh.errors import UnknownServiceError
 from svcmesh.services.locks import ServiceLocks
 from svcmesh.services.persistence import load_creations
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.services.host import WRITE_S, Host, defined, now_utc, settle
-from tests.virtual import in_virtual_time
 
 WEB = defined(Port=80, Check={"TTL": "1h"}, Connect={"SidecarService": {}})
 [EXTRA_CHECK] = defined(Check={"CheckID": "extra", "TTL": "1h"}).checks

@@ -9,8 +9,8 @@ from svcmesh.catalog.records import (
     CREATE_INDEX_MAX,
 )
 from svcmesh.services.persistence import load_creations
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.services.host import WRITE_S, defined, settle
-from tests.virtual import in_virtual_time
 
 
 def number(host):

@@ -21,10 +21,10 @@ from svcmesh.services.definitions.checks import Alias, CheckDefinition
 from svcmesh.services.persistence import service_plan
 from svcmesh.services.probes.script import ScriptProbe
 from svcmesh.services.validation import ScriptPolicy
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.services.checks.tables import PASSING, check, ttl_check
 from tests.svcmesh.services.host import defined, now_utc
 from tests.svcmesh.services.world import persisted_check_ids, persisted_ports, service, ttl
-from tests.virtual import in_virtual_time
 
 WEB = service("web", 80, ttl("c", "web"))
 

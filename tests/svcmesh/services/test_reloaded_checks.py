@@ -5,10 +5,10 @@ from itertools import permutations
 
 import pytest
 
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.services.checks.tables import CRITICAL, PASSING
 from tests.svcmesh.services.host import PROBE_S, defined, settle
 from tests.svcmesh.services.world import ttl
-from tests.virtual import in_virtual_time
 
 UP = {"Name": "up", "TCP": "db:1", "Interval": "5s", "SuccessBeforePassing": 3}
 DOWN = {"Name": "down", "TCP": "db:2", "Interval": "5s"}

@@ -11,7 +11,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.golang.json_fields import FieldError
 from svcmesh.services.definitions.services import ServiceDefinition, parse_service_definition
 from svcmesh.services.sidecars import Sidecars
-from tests.kernel_features import needs_bind_conflicts
+from tests.support.kernel_features import needs_bind_conflicts
 from tests.svcmesh.services.host import defined
 
 

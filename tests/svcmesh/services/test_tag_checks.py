@@ -9,8 +9,8 @@ from svcmesh.catalog.replica.bodies import encode_body
 from svcmesh.errors import ConfigError
 from svcmesh.services.definitions.check_parsing import check_to_json, parse_check_definition
 from svcmesh.services.definitions.consul_versions import too_new_for
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.services.host import PROBE_S, defined, settle
-from tests.virtual import in_virtual_time
 
 PASSING, WARNING, CRITICAL = HealthStatus.PASSING, HealthStatus.WARNING, HealthStatus.CRITICAL
 HTTP = {"HTTP": "http://127.0.0.1/", "Interval": "1s", "TTL": None}

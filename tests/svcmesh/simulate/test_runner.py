@@ -15,7 +15,7 @@ from svcmesh.simulate.recorder import FailureKind
 from svcmesh.simulate.results import summarize, to_json
 from svcmesh.simulate.runner import Run, run
 from svcmesh.simulate.scenario import Action, Expectations, Fault, Scenario, Start
-from tests.sampling import sampled
+from tests.support.sampling import sampled
 
 QUIET = Scenario(name="quiet", members=8, duration_s=20)
 REPLAYED = """

@@ -10,7 +10,7 @@ from svcmesh.cluster.lan.servers import ServerLiveness
 from svcmesh.store.state import encode_command
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclSet
-from tests import virtual
+from tests.support import virtual
 from tests.svcmesh.store.forwarding.test_operator import known_servers
 from tests.svcmesh.store.server.test_consensus import propose
 from tests.svcmesh.store.servers import cluster

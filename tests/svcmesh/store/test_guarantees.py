@@ -20,7 +20,7 @@ from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.entries import encode_forwarded
 from svcmesh.store.state.operations import KvOperation
 from svcmesh.store.state.reads import KvChanges, KvGet, KvList, ReadTransaction, SessionList
-from tests import virtual
+from tests.support import virtual
 from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.store.server.test_consensus import IDS
 from tests.svcmesh.store.servers import Cluster, cluster, put, spin_until

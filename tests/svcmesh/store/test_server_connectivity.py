@@ -14,8 +14,8 @@ from svcmesh.store.server_connectivity import (
     SILENT_AFTER,
     ConnectivityMonitor,
 )
-from tests import virtual
-from tests.builders import raft_status
+from tests.support import virtual
+from tests.support.builders import raft_status
 from tests.svcmesh.net.rpc.wire import on_the_wire
 
 SERVERS = [KnownServer(name, name, (name, 8300), 1, ServerLiveness.ALIVE) for name in ("a", "b")]

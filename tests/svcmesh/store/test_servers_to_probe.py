@@ -2,7 +2,7 @@
 
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.local_node import LocalNode
-from tests.builders import new_consistent_store, new_rpc_pool, new_servers
+from tests.support.builders import new_consistent_store, new_rpc_pool, new_servers
 from tests.svcmesh.api.fakes import member
 
 

@@ -37,8 +37,8 @@ from svcmesh.store.state.commands import (
 from svcmesh.store.state.machine import StoreState
 from svcmesh.store.state.operations import KvOperation
 from svcmesh.store.state.reads import AnyQuery, KvGet, KvKeys, KvList, ReadTransaction
-from tests.builders import new_consensus
-from tests.stalls import max_lines_per_iteration
+from tests.support.builders import new_consensus
+from tests.support.stalls import max_lines_per_iteration
 from tests.svcmesh.store.server.test_consensus import propose
 
 KEYS = 30_000

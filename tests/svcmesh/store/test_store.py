@@ -31,7 +31,7 @@ from svcmesh.store.state import encode_command
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.reads import AnyQuery, KvGet, KvList, ReadTransaction, SessionGet
 from svcmesh.store.store import ConsistentStore
-from tests.builders import new_consistent_store, new_rpc_pool, new_servers
+from tests.support.builders import new_consistent_store, new_rpc_pool, new_servers
 from tests.svcmesh.api.fakes import member
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 

@@ -16,7 +16,7 @@ from svcmesh.lib.golang.formats import error_list
 from svcmesh.telemetry import logs
 from svcmesh.telemetry.log_sinks import AsyncLogSink
 from svcmesh.telemetry.logs import flush_logs, log_failures, set_up_logging
-from tests.builders import new_log_files
+from tests.support.builders import new_log_files
 
 
 def config(**flags: object) -> AgentConfig:

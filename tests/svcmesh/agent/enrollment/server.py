@@ -23,8 +23,8 @@ from svcmesh.net.rpc import OutgoingTlsPolicy, RpcPool
 from svcmesh.net.tls.certificates import CertificatePair
 from svcmesh.net.tls.cluster_ca import create_cluster_ca
 from tests.interop.processes import fetch
-from tests.networks import OWN_ADDRESS
-from tests.patience import until
+from tests.support.networks import OWN_ADDRESS
+from tests.support.patience import until
 
 MANAGEMENT = "0b6f7f0c-3c0e-4f6b-8a51-7d2c9e4b1a33"
 LAN_KEY, WAN_KEY = b"l" * 32, b"w" * 32

@@ -23,7 +23,7 @@ from svcmesh.store.state import encode_command
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclSet, AnyCommand, JoinTokenCreate, JoinTokenDelete
 from svcmesh.store.state.machine import StoreState
-from tests.virtual import in_virtual_time
+from tests.support.virtual import in_virtual_time
 
 CLIENT, EPHEMERAL, SERVER, DATACENTER = TOKENS = [
     JoinTokenRecord(f"0000000{n}", JoinRole(role), hash_secret("s"), "pin", is_ephemeral=n == 1)

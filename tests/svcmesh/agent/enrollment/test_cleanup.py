@@ -14,6 +14,7 @@ from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclSet, AnyCommand, JoinTokenCreate
 from svcmesh.store.state.join_token_component import JoinTokenComponent
 from svcmesh.store.state.machine import StoreState
+from tests.support.virtual import run
 from tests.svcmesh.agent.enrollment.test_names import (
     CLIENT,
     EPHEMERAL,
@@ -21,7 +22,6 @@ from tests.svcmesh.agent.enrollment.test_names import (
     conflict,
     member,
 )
-from tests.virtual import run
 
 HOUR_S = 3600.0
 

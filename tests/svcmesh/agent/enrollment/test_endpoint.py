@@ -17,9 +17,9 @@ from svcmesh.agent.enrollment.messages import Grant
 from svcmesh.lib.loop.write_steps import abandon
 from svcmesh.net.rpc import RpcError, serving
 from svcmesh.net.tls.cluster_ca import create_cluster_ca
-from tests.patience import until
+from tests.support.patience import until
+from tests.support.virtual import run
 from tests.svcmesh.agent.enrollment.server import LAN_KEY, MANAGEMENT, WAN_KEY, running_server
-from tests.virtual import run
 
 
 async def test_client_token_yields_no_server_privileges(tmp_path: Path) -> None:

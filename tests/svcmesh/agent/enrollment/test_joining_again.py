@@ -12,7 +12,7 @@ from cli.errors import ApiError, CommandError
 from svcmesh.acl.join_tokens import JoinToken, agent_accessor, replication_accessor
 from svcmesh.config import load_config
 from svcmesh.net.rpc import ErrorCode, RpcError
-from tests.networks import OWN_ADDRESS
+from tests.support.networks import OWN_ADDRESS
 from tests.svcmesh.agent.enrollment.server import running_server
 from tests.svcmesh.agent.enrollment.test_names import member
 

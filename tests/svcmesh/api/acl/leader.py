@@ -8,7 +8,7 @@ from svcmesh.store.state.commands import AclSet
 from tests.svcmesh.api.client import Answer
 from tests.svcmesh.api.direct import DirectApi
 from tests.svcmesh.api.fakes import config
-from tests.svcmesh.api.test_acl import ROOT, agent_with_acls, signed
+from tests.svcmesh.api.secured import ROOT, agent_with_acls, signed
 
 ROOT_ACCESSOR = "c0000000-0000-4000-8000-00000000cccc"
 FROM_PRIMARY = "the primary datacenter's response"

@@ -11,7 +11,7 @@ from svcmesh.acl.reports import DenialReport
 from svcmesh.acl.resolver import UNKNOWN
 from tests.svcmesh.api.acl.leader import ROOT_ACCESSOR
 from tests.svcmesh.api.fakes import member
-from tests.svcmesh.api.test_acl import READER, SOME_ID
+from tests.svcmesh.api.secured import READER, SOME_ID
 
 
 @pytest.fixture

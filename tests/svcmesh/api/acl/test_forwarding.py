@@ -8,9 +8,9 @@ from svcmesh.api.acl.forwarding import CATCH_UP_S, GLOBAL_INDEX, URGENT_INDEX
 from svcmesh.api.common.forwarded_messages import PackedResponse
 from svcmesh.api.components import AclReplicationStatus
 from svcmesh.net.rpc.token_context import TOKEN
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.direct import now
-from tests.svcmesh.api.test_acl import ROOT
-from tests.virtual import in_virtual_time
+from tests.svcmesh.api.secured import ROOT
 
 
 @pytest.fixture

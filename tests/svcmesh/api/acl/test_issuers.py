@@ -12,9 +12,9 @@ from jwt.algorithms import ECAlgorithm
 from svcmesh.acl.logins import LoginConfig, LoginError
 from svcmesh.api.acl import issuers
 from svcmesh.api.acl.issuers import FRESH_S, REFETCH_S_MIN, RETRY_S, IssuerKeys
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.direct import now
-from tests.svcmesh.api.test_acl import KEY
-from tests.virtual import in_virtual_time
+from tests.svcmesh.api.secured import KEY
 
 URL = "https://issuer.invalid"
 JWKS, DISCOVERY = LoginConfig(jwks_url=URL), LoginConfig(oidc_discovery_url=URL)

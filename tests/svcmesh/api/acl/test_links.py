@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.svcmesh.api.test_acl import SOME_ID
+from tests.svcmesh.api.secured import SOME_ID
 
 WEB = {"ServiceName": "web"}
 NODE = {"NodeName": "n1", "Datacenter": "dc1"}

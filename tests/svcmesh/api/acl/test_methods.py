@@ -6,7 +6,7 @@ import pytest
 
 from svcmesh.acl.logins import LoginError
 from svcmesh.api.acl.issuers import IssuerKeys
-from tests.svcmesh.api.test_acl import METHOD, signed
+from tests.svcmesh.api.secured import METHOD, signed
 
 
 async def test_invalid_auth_method_is_rejected(leader):

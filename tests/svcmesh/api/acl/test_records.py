@@ -5,7 +5,7 @@ import pytest
 from svcmesh.acl.records import GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY
 from svcmesh.api.acl.records import TRIES_MAX
 from tests.svcmesh.api.acl.leader import FROM_PRIMARY
-from tests.svcmesh.api.test_acl import METHOD, SOME_ID
+from tests.svcmesh.api.secured import METHOD, SOME_ID
 
 BODIES = {
     "policy": {"Name": "a", "Rules": 'acl = "read"', "Datacenters": ["dc1"]},

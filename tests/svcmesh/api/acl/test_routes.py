@@ -2,7 +2,7 @@
 
 from svcmesh.api.components import AclReplicationStatus
 from tests.svcmesh.api.fakes import config
-from tests.svcmesh.api.test_acl import ROOT
+from tests.svcmesh.api.secured import ROOT
 
 AUTHORIZE = "/v1/internal/acl/authorize"
 

@@ -6,7 +6,7 @@ import pytest
 
 from svcmesh.acl.records import ANONYMOUS, RESERVED
 from tests.svcmesh.api.acl.leader import FROM_PRIMARY, ROOT_ACCESSOR
-from tests.svcmesh.api.test_acl import METHOD, READER, ROOT, SOME_ID
+from tests.svcmesh.api.secured import METHOD, READER, ROOT, SOME_ID
 
 LATER = "2030-01-01T02:00:00+02:00"
 

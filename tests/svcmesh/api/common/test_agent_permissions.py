@@ -7,9 +7,9 @@ import pytest
 from svcmesh.api.common.agent_permissions import with_token
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
 from svcmesh.services.definitions.services import ServiceDefinition
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.direct import DirectApi, call_for
-from tests.virtual import in_virtual_time
 
 SERVICE, CHECK = "service/register", "check/register"
 TTL = {"Name": "new", "TTL": "1h"}

@@ -7,7 +7,7 @@ import pytest
 from svcmesh.catalog.records import CheckRecord, Kind, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, NodeHealthChanged, OwnNode, RecordChanged
 from svcmesh.net.http.listeners import TcpAddress
-from tests.builders import new_http_api
+from tests.support.builders import new_http_api
 from tests.svcmesh.api.client import Client, serving, waiting
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent, config
 

@@ -9,9 +9,9 @@ import pytest
 from svcmesh.catalog.records import MeshServiceRecord, ServiceRecord
 from svcmesh.lib.loop.watches import WatchRegistry
 from svcmesh.mesh.state import MeshUnknownError
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.direct import DirectApi, now
-from tests.virtual import in_virtual_time
 
 WEB = "/v1/health/service/web?merge-central-config"
 

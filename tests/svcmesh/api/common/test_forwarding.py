@@ -14,7 +14,7 @@ from svcmesh.catalog.records import NodeRecord
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.net.rpc import OutcomeUnknownError, RpcError
 from svcmesh.store.results import NoLeaderError
-from tests.builders import new_http_api
+from tests.support.builders import new_http_api
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.client import Client, run, serving
 from tests.svcmesh.api.fakes import FakeAgent, config

@@ -14,9 +14,9 @@ from svcmesh.api.common.hash_blocking import (
 from svcmesh.api.common.permissions import KNOWN
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.net.http.messages import Response
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.direct import DirectApi, now
-from tests.virtual import in_virtual_time
 
 
 class Polled(DirectApi):

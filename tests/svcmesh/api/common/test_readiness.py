@@ -11,10 +11,10 @@ from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.client.transport import Transport
 from svcmesh.net.api_connection import resolve_api_connection
 from svcmesh.net.http.messages import Request
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.direct import DirectApi
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent
-from tests.virtual import in_virtual_time
 
 OWN = OwnNode(NodeId(NODE_ID))
 CATALOG_PATHS = (

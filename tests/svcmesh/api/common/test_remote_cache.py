@@ -14,7 +14,7 @@ from svcmesh.acl.denials import PermissiveAuthorizer
 from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.api.common import remote_cache
 from svcmesh.cluster.wan.errors import NoPathError, UnreachableError
-from tests.patience import until
+from tests.support.patience import until
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, rules
 from tests.svcmesh.api.client import Answer, Client, serving
 from tests.svcmesh.api.fakes import FakeAgent

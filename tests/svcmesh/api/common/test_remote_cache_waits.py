@@ -10,8 +10,8 @@ from svcmesh.api.common.foreign_indexes import alias_headers
 from svcmesh.api.common.remote_cache import BLOCK_S
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.net.http.messages import ApiError
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.direct import DirectApi, now
-from tests.virtual import in_virtual_time
 
 PLAIN = "/v1/catalog/nodes?dc=dc2"
 CACHED = f"{PLAIN}&cached"

@@ -12,11 +12,11 @@ from svcmesh.api.common.routed import REMOTE_POLL_S
 from svcmesh.catalog.readiness import Doubt
 from svcmesh.catalog.records import Locality, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.repair.sync_stages import Sync
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.direct import DirectApi, now
 from tests.svcmesh.api.test_why_dns import add_node
 from tests.svcmesh.routing.fakes import NoOtherDatacenters, set_policy
-from tests.virtual import in_virtual_time
 
 WEB = "/v1/health/service/web?routed"
 

@@ -13,9 +13,9 @@ from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.catalog.view.topics import NODES
 from svcmesh.net.http.messages import Request
 from svcmesh.net.http.responses import COMPRESS_INLINE_BYTES_MAX
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.direct import DirectApi, now
-from tests.virtual import in_virtual_time
 
 
 class Counting(DirectApi):

@@ -14,10 +14,10 @@ from svcmesh.catalog.replica.entries import Origin
 from svcmesh.catalog.replica.messages import Summary
 from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.errors import StorageError
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.catalog.confirmation.fakes import new_catalog, new_members
 from tests.svcmesh.catalog.view.test_lookups import changed, node
 from tests.svcmesh.net.rpc.wire import handler_of
-from tests.virtual import in_virtual_time
 
 CLAIM = Exchange(nodes=(), needs_leader=True, reads_all=False, claims=("web",), buckets=None)
 

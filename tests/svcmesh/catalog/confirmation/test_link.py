@@ -15,8 +15,8 @@ from svcmesh.catalog.replica.messages import Summary, Want
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import RpcTimeoutError
 from svcmesh.net.rpc.token_context import TOKEN
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.catalog.confirmation.fakes import HUNG_S, LEADER, Agent, Server, now
-from tests.virtual import in_virtual_time
 
 UNFETCHED = (Summary(True, Origin("other", 1), 1, 0, 0, 0),)
 OTHER_MEMBERS = replace(LEADER, members=MembersVersion(2, 1))

@@ -13,6 +13,7 @@ from svcmesh.catalog.replica.changes import IdentityContested
 from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import RpcTimeoutError
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.catalog.confirmation.fakes import (
     FOLLOWER,
     HUNG_S,
@@ -22,7 +23,6 @@ from tests.svcmesh.catalog.confirmation.fakes import (
     Server,
     now,
 )
-from tests.virtual import in_virtual_time
 
 REFUSED = SvcmeshError("refused")
 REQUESTS = {

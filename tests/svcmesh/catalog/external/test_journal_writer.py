@@ -4,7 +4,6 @@ import asyncio
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import wraps
 from itertools import count, pairwise
 from pathlib import Path
 from types import SimpleNamespace
@@ -22,8 +21,8 @@ from svcmesh.catalog.replica.external.journal_format import Transaction, replay_
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.journal import HEADER_2, Journal
 from svcmesh.lib.loop import threads
-from tests import virtual
-from tests.patience import until
+from tests.support.patience import until
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.catalog.replica.external.stores import Agent, entry, key, origin
 from tests.svcmesh.lib.disk.faults import Disk, disk_full_error, failing
 from tests.svcmesh.queries.records import query_record
@@ -391,11 +390,7 @@ class Writer:
         self.file.note_change()
 
 
-def virtual_time(test):
-    return wraps(test)(lambda **arguments: virtual.run(test(**arguments)))
-
-
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("name", "value"), [("unshared_ms", 5), ("cluster_ids", ("a",))])
 async def test_state_is_saved_once_even_if_no_record_has_changed(tmp_path, name, value):
     writer = Writer(tmp_path)
@@ -407,7 +402,7 @@ async def test_state_is_saved_once_even_if_no_record_has_changed(tmp_path, name,
     assert (len(writer.started_at), writer.file.has_unsaved) == (1, False)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("wait", ["saved", "close"])
 async def test_write_during_a_commit_is_saved_by_the_next_one_without_a_pause(tmp_path, wait):
     writer = Writer(tmp_path, is_server=False)
@@ -419,7 +414,7 @@ async def test_write_during_a_commit_is_saved_by_the_next_one_without_a_pause(tm
     assert (ids(writer.path), writer.started_at) == (["first", "second"], [0, 1])
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("is_server", "is_awaited", "is_prompt"),
     [(True, False, True), (False, True, True), (False, False, False)],
@@ -442,7 +437,7 @@ async def test_only_a_client_delays_commits_and_only_after_many_that_were_not_aw
     assert "last" in ids(writer.path)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("is_server", [False, True])
 async def test_writes_in_quick_succession_share_a_commit(tmp_path, is_server):
     writer = Writer(tmp_path, is_server=is_server)
@@ -453,7 +448,7 @@ async def test_writes_in_quick_succession_share_a_commit(tmp_path, is_server):
     assert (len(writer.started_at), len(ids(writer.path))) == (2, 5)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("duration_s", "pause_s"),
     [
@@ -473,7 +468,7 @@ async def test_failed_commit_is_retried_after_a_bounded_pause(tmp_path, duration
     assert (ids(writer.path), writer.started_at) == (["x"], [0, duration_s + pause_s])
 
 
-@virtual_time
+@in_virtual_time
 async def test_failing_disk_neither_floods_the_log_nor_delays_the_stop(tmp_path, caplog):
     writer, now = Writer(tmp_path), asyncio.get_running_loop().time
     writer.error = disk_full_error()
@@ -483,7 +478,7 @@ async def test_failing_disk_neither_floods_the_log_nor_delays_the_stop(tmp_path,
     assert (now(), len(writer.started_at), len(caplog.records)) == (1, 2, 1)
 
 
-@virtual_time
+@in_virtual_time
 async def test_acknowledged_writes_are_not_remembered(tmp_path, monkeypatch):
     writer, loop, futures = Writer(tmp_path), asyncio.get_running_loop(), weakref.WeakSet()
 
@@ -497,7 +492,7 @@ async def test_acknowledged_writes_are_not_remembered(tmp_path, monkeypatch):
     assert len(futures) < 30
 
 
-@virtual_time
+@in_virtual_time
 async def test_request_to_remove_old_queries_is_served_once_but_not_lost_during_another(tmp_path):
     writer = Writer(tmp_path)
     writer.duration_s = 1.0
@@ -509,7 +504,7 @@ async def test_request_to_remove_old_queries_is_served_once_but_not_lost_during_
     assert len(writer.started_at) == 2
 
 
-@virtual_time
+@in_virtual_time
 async def test_no_write_is_acknowledged_after_the_writer_has_stopped(tmp_path):
     writer = Writer(tmp_path)
     writer.error = RuntimeError("a bug")
@@ -520,7 +515,7 @@ async def test_no_write_is_acknowledged_after_the_writer_has_stopped(tmp_path):
     assert writer.is_closed
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("state", ["saved", "unsaved", "failed", "being written"])
 async def test_set_aside_file_gets_all_earlier_writes_and_no_later_one(tmp_path, state):
     writer = Writer(tmp_path)
@@ -543,7 +538,7 @@ async def test_set_aside_file_gets_all_earlier_writes_and_no_later_one(tmp_path,
     assert writer.aside.read_bytes().startswith(HEADER_2)
 
 
-@virtual_time
+@in_virtual_time
 async def test_setting_aside_is_completed_after_an_error_in_any_disk_operation(tmp_path):
     for number in count(1):
         (tmp_path / f"{number}").mkdir()

@@ -23,7 +23,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.services.definitions.external import Deregistration
 from svcmesh.services.external import plan_deregistration
 from svcmesh.store.forwarding.external_records import replace_all
-from tests import virtual
+from tests.support import virtual
 
 NODE = NodeRecord("db1", "192.0.2.9", "dc1")
 MOVED = NodeRecord("db1", "192.0.2.10", "dc1")

@@ -10,7 +10,8 @@ from svcmesh.catalog.external import storage
 from svcmesh.catalog.external.storage import SHARED_CHECK_S, ExternalStorage
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.lib.disk.journal import Journal
-from tests.svcmesh.catalog.external.test_journal_writer import read, virtual_time
+from tests.support.virtual import in_virtual_time
+from tests.svcmesh.catalog.external.test_journal_writer import read
 from tests.svcmesh.catalog.replica.external.stores import Agent, entry
 
 JOURNAL, START_MS = "external.journal", 1_000_000
@@ -37,7 +38,7 @@ def start(directory, *, is_ready=False, **fields):
     return started, replica
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("fields", "is_held"),
     [
@@ -59,7 +60,7 @@ async def test_outdated_journal_is_held_only_if_a_better_copy_may_exist(tmp_path
     await started.close()
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("rows_max", "is_ready", "is_deferred"), [(2, False, False), (1, True, False), (1, False, True)]
 )
@@ -78,7 +79,7 @@ async def test_large_journal_is_restored_in_the_background_unless_reads_are_serv
     await started.close()
 
 
-@virtual_time
+@in_virtual_time
 async def test_background_restore_pauses_between_writers_and_ends_on_close(tmp_path, monkeypatch):
     async def slowly(steps):
         for _ in steps:
@@ -97,7 +98,7 @@ async def test_background_restore_pauses_between_writers_and_ends_on_close(tmp_p
     )
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("matched_at", "unshared_ms"), [(5, START_MS), (10, START_MS), (11, 0)])
 async def test_oldest_write_is_saved_as_unshared_until_a_peer_agrees_after_the_latest(
     tmp_path, matched_at, unshared_ms
@@ -114,7 +115,7 @@ async def test_oldest_write_is_saved_as_unshared_until_a_peer_agrees_after_the_l
     await started.close()
 
 
-@virtual_time
+@in_virtual_time
 async def test_agreement_just_after_a_write_does_not_mark_the_write_as_shared(tmp_path):
     started, replica = start(tmp_path)
     await asyncio.sleep(10)
@@ -126,7 +127,7 @@ async def test_agreement_just_after_a_write_does_not_mark_the_write_as_shared(tm
     await started.close()
 
 
-@virtual_time
+@in_virtual_time
 async def test_truncation_after_a_clean_stop_is_damage_at_every_later_start(tmp_path):
     started, _ = start(tmp_path)
     for cluster_id in "ab":
@@ -141,7 +142,7 @@ async def test_truncation_after_a_clean_stop_is_damage_at_every_later_start(tmp_
         await started.close()
 
 
-@virtual_time
+@in_virtual_time
 async def test_loss_of_the_servers_does_not_forget_the_cluster(tmp_path):
     started, _ = start(tmp_path)
     assert started.file.cluster_ids == ()

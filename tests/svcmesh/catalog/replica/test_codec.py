@@ -47,7 +47,7 @@ from svcmesh.catalog.replica.messages import (
 )
 from svcmesh.catalog.replica.sending.broadcast import RELAYED_BYTES_MAX
 from svcmesh.errors import DecodeError
-from tests.strategies import values
+from tests.support.strategies import values
 from tests.svcmesh.catalog.replica.replicas import decode_envelope_untrusted
 
 BYTES_MAX = 1 << 20

@@ -13,7 +13,7 @@ from svcmesh.catalog.replica.messages import Relay
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.catalog.replica.sending.broadcast import BroadcastMode
 from svcmesh.simulate.network import Link
-from tests.sampling import sampled
+from tests.support.sampling import sampled
 from tests.svcmesh.catalog.replica.convergence_checker import (
     assert_converged,
     converge,

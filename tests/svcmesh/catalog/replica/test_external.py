@@ -11,7 +11,7 @@ from svcmesh.catalog.replica.entries import RecordKey
 from svcmesh.catalog.replica.errors import CatalogFullError
 from svcmesh.catalog.replica.external.store import WRITERS_FACTOR
 from svcmesh.catalog.view.queries import QueryTable
-from tests.sampling import sampled
+from tests.support.sampling import sampled
 from tests.svcmesh.catalog.replica.convergence_checker import converge
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
 from tests.svcmesh.catalog.replica.rows import node_record, service

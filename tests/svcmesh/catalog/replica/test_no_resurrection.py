@@ -8,7 +8,7 @@ import pytest
 
 from svcmesh.catalog.records import Kind
 from svcmesh.catalog.replica.config import ReplicaConfig
-from tests.sampling import sampled
+from tests.support.sampling import sampled
 from tests.svcmesh.catalog.replica.convergence_checker import assert_converged, converge
 from tests.svcmesh.catalog.replica.equality_checker import EqualityChecker
 from tests.svcmesh.catalog.replica.replicas import Cluster, scenario

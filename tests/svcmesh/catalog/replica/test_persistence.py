@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from svcmesh.catalog.records import Kind, QueryRecord
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.external.journal_format import replay_untrusted
-from tests.sampling import sampled
+from tests.support.sampling import sampled
 from tests.svcmesh.catalog.replica.convergence_checker import converge
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
 from tests.svcmesh.catalog.replica.rows import node_record, service

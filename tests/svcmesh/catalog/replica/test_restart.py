@@ -11,7 +11,7 @@ from svcmesh.catalog.replica.changes import (
 )
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.simulate.network import Link
-from tests.sampling import sampled
+from tests.support.sampling import sampled
 from tests.svcmesh.catalog.replica.convergence_checker import assert_converged, converge
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
 from tests.svcmesh.catalog.replica.resurrection_checker import ResurrectionChecker

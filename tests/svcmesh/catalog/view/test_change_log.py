@@ -29,8 +29,8 @@ from svcmesh.catalog.view.change_log import (
     ChangeLog,
 )
 from svcmesh.catalog.view.departures import Departure
-from tests.builders import new_change_log
-from tests.memory import retained_bytes
+from tests.support.builders import new_change_log
+from tests.support.memory import retained_bytes
 
 N1 = OwnNode(NodeId("id-1"))
 WEB = ServiceRecord("web-1", "web", port=80)

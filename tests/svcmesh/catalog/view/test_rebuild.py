@@ -28,7 +28,7 @@ from svcmesh.catalog.replica.changes import (
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.topics import CHECKS, NODES, SERVICES, Part, Topic
 from svcmesh.catalog.view.view import CatalogView
-from tests.strategies import values
+from tests.support.strategies import values
 
 IDS = [NodeId(letter * 8) for letter in "abc"]
 NAMES = ["n1", "N1", "n2"]

@@ -15,8 +15,8 @@ import pytest
 from svcmesh.cluster.lan import auto_join
 from svcmesh.cluster.lan.auto_join import find_addresses
 from svcmesh.errors import JoinError
+from tests.support.task_limit import at_task_limit
 from tests.svcmesh.net.tls.certificates import make_certificate
-from tests.task_limit import at_task_limit
 
 
 def found(*places: str) -> list[str]:

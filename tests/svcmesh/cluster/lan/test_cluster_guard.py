@@ -4,8 +4,6 @@ A server is written as `NUMBER:CLUSTER`, or `NUMBER:CLUSTER:FORMER`. This agent 
 """
 
 import asyncio
-from collections.abc import Callable
-from functools import wraps
 from unittest.mock import MagicMock
 
 import pytest
@@ -14,11 +12,7 @@ from gossip.serf.events import Member, MemberStatus
 from gossip.types import Address, Incarnation, MemberName
 from svcmesh.cluster.lan.cluster_guard import CLUSTER_IDS_MAX, JOIN_S, REPORT_S, ClusterGuard
 from svcmesh.cluster.lan.joining import SEARCH_S, STILL_SEARCHING
-from tests import virtual
-
-
-def virtual_time(test: Callable) -> Callable:
-    return wraps(test)(lambda **arguments: virtual.run(test(**arguments)))
+from tests.support.virtual import in_virtual_time
 
 
 def servers(text: str) -> list[Member]:
@@ -60,7 +54,7 @@ class Agent:
             self.guard.note_server(server)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("own", "remembered", "offered", "join", "redial"),
     [
@@ -87,7 +81,7 @@ async def test_pool(own: str, remembered: str, offered: str, join: str, redial: 
     assert Agent(own, remembered, is_dev=True).meet(offered) == "admit"
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("own", "offered", "is_admitted"),
     [("1:a", "2:a", True), ("1:a", "2:b", False), ("1:a", "1:b", True), ("-1:a", "2:b", True)],
@@ -96,7 +90,7 @@ async def test_member(own: str, offered: str, is_admitted: bool) -> None:
     assert (Agent(own).guard.admit_member(*servers(offered)) is None) is is_admitted
 
 
-@virtual_time
+@in_virtual_time
 async def test_each_search_for_the_remembered_cluster_begins_when_another_is_found() -> None:
     agent = Agent(remembered="a")
     for _ in range(2):
@@ -111,14 +105,14 @@ async def test_each_search_for_the_remembered_cluster_begins_when_another_is_fou
         agent.see("-1:a")
 
 
-@virtual_time
+@in_virtual_time
 async def test_explicit_join_does_not_wait_for_the_remembered_cluster() -> None:
     agent = Agent(remembered="a")
     agent.guard.allow_move()
     assert agent.meet("2:b") == "admit"
 
 
-@virtual_time
+@in_virtual_time
 async def test_admitted_pool_keeps_others_out_until_gossip_should_have_listed_it() -> None:
     agent = Agent()
     assert [agent.meet("1:a"), agent.meet("2:b")] == ["admit", "refuse"]
@@ -126,7 +120,7 @@ async def test_admitted_pool_keeps_others_out_until_gossip_should_have_listed_it
     assert agent.meet("2:b") == "admit"
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("own", "wait_s", "is_reported"),
     [
@@ -146,7 +140,7 @@ async def test_refusal_is_reported_until_it_is_outdated(
     assert bool(agent.guard.warnings()) is is_reported
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("own", "cluster_ids", "has_moved", "keeps_records"),
     [
@@ -170,7 +164,7 @@ async def test_report_to_the_catalog(
     assert agent.catalog.keep_saved_records.called is keeps_records
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("cluster_id", ["a", ""])
 async def test_admitted_pool_is_reported_at_once_and_withdrawn_if_gossip_never_lists_it(
     cluster_id: str,
@@ -186,7 +180,7 @@ async def test_admitted_pool_is_reported_at_once_and_withdrawn_if_gossip_never_l
     agent.catalog.note_cluster.assert_called_with((), has_servers=False)
 
 
-@virtual_time
+@in_virtual_time
 async def test_admitted_server_stops_counting_as_live_once_gossip_reports_its_failure() -> None:
     agent = Agent()
     agent.meet("1:a")
@@ -194,7 +188,7 @@ async def test_admitted_server_stops_counting_as_live_once_gossip_reports_its_fa
     assert agent.meet("2:b") == "admit"
 
 
-@virtual_time
+@in_virtual_time
 async def test_closed_guard_reports_nothing() -> None:
     agent = Agent()
     agent.meet("1:a")
@@ -203,7 +197,7 @@ async def test_closed_guard_reports_nothing() -> None:
     agent.catalog.note_cluster.assert_not_called()
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("seen", "has_moved"), [("1: 1:b 1:b 1:c", True), ("1:a 1:b", False)])
 async def test_move_is_reported_only_for_the_first_cluster_seen_after_startup(
     seen: str, has_moved: bool
@@ -214,7 +208,7 @@ async def test_move_is_reported_only_for_the_first_cluster_seen_after_startup(
     assert agent.on_moved.call_count == has_moved
 
 
-@virtual_time
+@in_virtual_time
 async def test_report_lists_current_clusters_first_and_is_bounded() -> None:
     agent = Agent()
     agent.see(" ".join(f"{number}:{number}:former" for number in range(10, 11 + CLUSTER_IDS_MAX)))
@@ -222,12 +216,12 @@ async def test_report_lists_current_clusters_first_and_is_bounded() -> None:
     agent.catalog.note_cluster.assert_called_with(expected, has_servers=True)
 
 
-@virtual_time
+@in_virtual_time
 async def test_rejection_names_a_server_of_the_rejected_cluster() -> None:
     assert "10.0.0.3" in Agent("1:a").guard.admit_pool(servers("2: 3:b"), False)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("name", "tags"), [("2", {"role": "node"}), ("2.dc1", {"raft_vsn": "3"})], ids=["client", "WAN"]
 )
@@ -238,7 +232,7 @@ async def test_only_lan_servers_identify_a_cluster(name: str, tags: dict[str, st
     assert (guard.admit_member(member), guard.admit_pool([member], False)) == (None, None)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("is_reconnect", [False, True])
 async def test_remembered_cluster_excludes_other_clusters_as_soon_as_it_is_admitted(
     is_reconnect: bool,
@@ -247,7 +241,7 @@ async def test_remembered_cluster_excludes_other_clusters_as_soon_as_it_is_admit
     assert [agent.meet("1:a", is_reconnect=is_reconnect), agent.meet("2:b")] == ["admit", "refuse"]
 
 
-@virtual_time
+@in_virtual_time
 async def test_repeated_rejection_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     agent = Agent("1:a")
     for _ in range(3):
@@ -255,7 +249,7 @@ async def test_repeated_rejection_is_logged_once(caplog: pytest.LogCaptureFixtur
     assert [record.levelname for record in caplog.records] == ["ERROR"]
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("others", "offered", "verdict"),
     [
@@ -276,7 +270,7 @@ async def test_search_ends_once_no_remembered_server_can_return(others, offered,
     assert agent.meet(offered) == verdict
 
 
-@virtual_time
+@in_virtual_time
 async def test_check_that_finds_the_remembered_cluster_does_not_shorten_the_next_search():
     agent = Agent(remembered="a")
     agent.meet("1:b")

@@ -2,7 +2,7 @@
 
 from svcmesh.cluster.lan.cluster_selection import SelectedCluster
 from svcmesh.cluster.lan.tags import StoreTag
-from tests.builders import new_selected_cluster
+from tests.support.builders import new_selected_cluster
 
 G, H = "group-g", "group-h"
 """The tag of a version that predates cluster IDs."""

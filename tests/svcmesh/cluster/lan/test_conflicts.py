@@ -9,12 +9,12 @@ from gossip.swim.effects import NameConflict
 from gossip.types import Address, MemberName
 from gossip.wire.messages import Alive
 from svcmesh.cluster.lan.conflicts import SILENT_S, NameClaim, NameClaims, ended_conflicts
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.scripted_gossip import (
     ALIVE,
     FAILED,
     client,
 )
-from tests.svcmesh.dns.test_startup import virtual_time
 
 HERE, THERE = Address("10.0.0.1", 8301), Address("10.0.0.2", 8301)
 
@@ -42,7 +42,7 @@ def test_repeated_conflict_is_extended_and_keeps_its_start_time(host, now, is_sa
     assert (claim.claimant.host, claim.since_utc) == (host, 0 if is_same else now)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("error", "renamed", "has_ended"),
     [

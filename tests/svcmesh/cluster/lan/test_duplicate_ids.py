@@ -31,13 +31,13 @@ from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.time_slicing import run_sliced
-from tests import virtual
+from tests.support import virtual
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.scripted_gossip import (
     FAILED,
     client,
     server,
 )
-from tests.svcmesh.dns.test_startup import virtual_time
 
 
 class Host:
@@ -193,7 +193,7 @@ def disk_with(original=None, *, root="data", error=None):
     )
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("is_server", "peers", "offered", "yields"),
     [
@@ -216,7 +216,7 @@ async def test_agent_is_the_copy_only_if_it_is_outside_the_main_part_of_the_clus
     assert bool(host.ids.refusal) is yields
 
 
-@virtual_time
+@in_virtual_time
 async def test_notices_are_paced_and_a_late_confirmation_is_ignored():
     host = Host("copy", "10.0.0.2")
     for _ in range(2):
@@ -226,7 +226,7 @@ async def test_notices_are_paced_and_a_late_confirmation_is_ignored():
     assert (host.pool.send_payload.call_count, host.ids.refusal) == (2, None)
 
 
-@virtual_time
+@in_virtual_time
 async def test_only_an_original_confirms_and_only_for_another_agent_with_its_id():
     Host("s1", "10.0.0.1").ids.receive(notice(reply=pytest.fail))
     Host("s2", "10.0.0.2", node_id="other").ids.receive(notice(reply=pytest.fail))
@@ -236,7 +236,7 @@ async def test_only_an_original_confirms_and_only_for_another_agent_with_its_id(
     assert host.tags == {"id": "id"}
 
 
-@virtual_time
+@in_virtual_time
 async def test_each_notice_extends_the_report_of_a_copy():
     host = Host("s2", "10.0.0.2")
     for _ in range(2):
@@ -245,7 +245,7 @@ async def test_each_notice_extends_the_report_of_a_copy():
     assert host.tags["duplicate"] == "10.0.0.1:8301 s1"
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("name", "listed"),
     [
@@ -262,7 +262,7 @@ async def test_other_member_entries_do_not_let_a_copy_join(name, listed):
     assert (bool(ids.refusal), ids.is_withdrawing) == (True, False)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("disk", "size", "restarts"),
     [({}, 2, 1), ({}, 1, 0), ({"root": None}, 2, 0), ({"error": StorageError("full")}, 2, 0)],
@@ -280,7 +280,7 @@ async def test_copy_restarts_only_if_it_has_joined_and_has_saved_the_confirmatio
     assert host.restart.call_count == restarts
 
 
-@virtual_time
+@in_virtual_time
 async def test_listed_copy_admits_members_only_for_the_duration_of_a_join():
     host = Host("copy", "10.0.0.2", disk_with(ORIGINAL))
     host.ids.inspect([host.member, host.member])

@@ -9,6 +9,7 @@ from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Compare, SyncPhase
 from svcmesh.cluster.lan.former_peers import MOVED_S
 from svcmesh.cluster.lan.peers import LAN_FILES
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.scripted_gossip import (
     FAILED,
     LEFT,
@@ -17,7 +18,6 @@ from tests.svcmesh.cluster.scripted_gossip import (
     peers_file,
     server,
 )
-from tests.svcmesh.dns.test_startup import virtual_time
 
 SILENT_S = ReplicaConfig().silent_s
 
@@ -28,7 +28,7 @@ async def restarted(*, has_left=False, servers="s"):
     return await LanAgent({LAN_FILES.peers: saved}, server=False).start()
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("member", "servers", "missing"),
     [
@@ -49,7 +49,7 @@ async def test_server_is_remembered_until_it_leaves_or_changes_its_role(member, 
     assert agent.catalog.replica.awaited_servers == (("s",) if servers else ())
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("has_left", [False, True])
 async def test_catalog_waits_until_every_former_peer_is_force_left(has_left):
     agent = await restarted(has_left=has_left)
@@ -61,7 +61,7 @@ async def test_catalog_waits_until_every_former_peer_is_force_left(has_left):
     assert agent.catalog.readiness.doubt is None
 
 
-@virtual_time
+@in_virtual_time
 async def test_force_leave_does_not_forget_a_server_that_stays_alive():
     agent = await restarted()
     agent.gossip.see(server("s"))
@@ -69,7 +69,7 @@ async def test_force_leave_does_not_forget_a_server_that_stays_alive():
     assert agent.state.servers == {"s"}
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("seen", "doubt"), [([client("c"), client("c", LEFT)], None), ([], Doubt.PARTIAL)]
 )
@@ -80,7 +80,7 @@ async def test_new_agent_stops_waiting_for_a_catalog_only_after_meeting_a_peer(s
     assert agent.catalog.readiness.doubt is doubt
 
 
-@virtual_time
+@in_virtual_time
 async def test_force_leave_of_every_former_peer_does_not_end_the_first_wait_for_a_sync():
     agent = await restarted()
     for name in "sc":
@@ -88,7 +88,7 @@ async def test_force_leave_of_every_former_peer_does_not_end_the_first_wait_for_
     assert agent.catalog.readiness.doubt is Doubt.SYNCING
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("servers", "peer_phase", "missing"),
     [("s", SyncPhase.READY, ""), ("s", None, "cs"), ("", SyncPhase.PARTIAL, "cst")],
@@ -104,7 +104,7 @@ async def test_peers_from_before_a_leave_are_missing_until_the_catalog_is_comple
     assert agent.pool.missing_peers() == list(missing)
 
 
-@virtual_time
+@in_virtual_time
 async def test_remembered_peers_are_saved_after_the_sync():
     agent = await restarted(has_left=True)
     agent.gossip.see(client("new"))
@@ -113,7 +113,7 @@ async def test_remembered_peers_are_saved_after_the_sync():
     agent.state.note_change.assert_called()
 
 
-@virtual_time
+@in_virtual_time
 async def test_agent_that_has_moved_forgets_the_former_peers_that_do_not_follow():
     agent = await restarted()
     agent.gossip.see(server("new", store="1:b"), client("c"))
@@ -126,7 +126,7 @@ async def test_agent_that_has_moved_forgets_the_former_peers_that_do_not_follow(
     agent.state.note_change.assert_called()
 
 
-@virtual_time
+@in_virtual_time
 async def test_pending_work_does_not_fail_after_the_agent_has_left(caplog):
     agent = await restarted()
     agent.gossip.see(server("new", store="1:b"))

@@ -13,6 +13,7 @@ from svcmesh.cluster.lan.former_peers import join_digest
 from svcmesh.cluster.lan.join_rules import FORMING_S
 from svcmesh.cluster.lan.peers import LAN_FILES, REJOIN_ADVICE, SavedPeers, pack_peers
 from svcmesh.errors import JoinError
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.scripted_gossip import (
     FAILED,
     LanAgent,
@@ -21,7 +22,6 @@ from tests.svcmesh.cluster.scripted_gossip import (
     peers_file,
     server,
 )
-from tests.svcmesh.dns.test_startup import virtual_time
 
 CLIENT = {"server": False, "retry_join": ("a", "b")}
 FORMED = server("me", store="1:a")
@@ -49,7 +49,7 @@ async def join(agent, result):
     await asyncio.sleep(0.1)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("settings", "changes", "dials"),
     [
@@ -74,7 +74,7 @@ async def test_only_a_client_with_unchanged_settings_dials_its_former_peers(
     assert caplog.text.count(REJOIN_ADVICE) == (not dials)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("addresses", "result"),
     [
@@ -96,7 +96,7 @@ async def test_local_error_leads_to_the_former_peers_only_once_it_has_lasted(
     assert REJOIN_ADVICE not in caplog.text
 
 
-@virtual_time
+@in_virtual_time
 async def test_former_peers_are_not_dialed_after_a_refusal(caplog):
     agent = await restarted_after_signal(CLIENT)
     await join(agent, failed(Ending.REPLIED))
@@ -107,7 +107,7 @@ async def test_former_peers_are_not_dialed_after_a_refusal(caplog):
     assert not agent.gossip.dialed
 
 
-@virtual_time
+@in_virtual_time
 async def test_former_peers_are_not_dialed_after_meeting_another_member(caplog):
     agent = await restarted_after_signal(CLIENT)
     agent.gossip.see(client("new"))
@@ -116,7 +116,7 @@ async def test_former_peers_are_not_dialed_after_meeting_another_member(caplog):
     assert REJOIN_ADVICE not in caplog.text
 
 
-@virtual_time
+@in_virtual_time
 async def test_former_peers_are_not_dialed_before_retry_join_has_been_tried():
     agent = await restarted_after_signal(CLIENT | {"start_join": ("dead",)})
     agent.gossip.join.side_effect = [failed(Ending.NO_REPLY), failed(Ending.REPLIED)]
@@ -124,7 +124,7 @@ async def test_former_peers_are_not_dialed_before_retry_join_has_been_tried():
     assert (agent.gossip.join.call_count, agent.gossip.dialed) == (2, {})
 
 
-@virtual_time
+@in_virtual_time
 async def test_failed_join_command_does_not_lead_to_the_former_peers():
     agent = await restarted_after_signal(CLIENT)
     agent.gossip.join.return_value = failed(Ending.NO_REPLY)
@@ -133,7 +133,7 @@ async def test_failed_join_command_does_not_lead_to_the_former_peers():
     assert not agent.gossip.dialed
 
 
-@virtual_time
+@in_virtual_time
 async def test_former_clients_that_had_failed_are_pinged_last():
     agent = await restarted_after_signal(CLIENT)
     agent.gossip.recall_failed([(client("c", FAILED), 0)])
@@ -141,7 +141,7 @@ async def test_former_clients_that_had_failed_are_pinged_last():
     assert agent.gossip.pinged == ["s", "d", "c"]
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("ending", "join_s", "wait_s"),
     [
@@ -167,7 +167,7 @@ async def test_client_serves_a_partial_catalog_only_after_trying_the_peers_that_
     assert agent.catalog.replica.is_partial
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("own", "saved", "ending", "exits"),
     [
@@ -190,7 +190,7 @@ async def test_only_an_established_member_survives_a_failed_start_join(own, save
     assert exits or agent.lan.joiner.failure.why == "a: any text"
 
 
-@virtual_time
+@in_virtual_time
 async def test_server_that_bootstraps_during_a_failing_start_join_still_exits():
     def bootstrap(*_, **__):
         agent.gossip.see(FORMED)
@@ -202,7 +202,7 @@ async def test_server_that_bootstraps_during_a_failing_start_join_still_exits():
         await join(agent, None)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("role", "members", "repeats"),
     [
@@ -232,7 +232,7 @@ async def test_successful_join_is_repeated_only_while_servers_are_expected(role,
     assert (agent.gossip.join.call_count > count) is (repeats == "always")
 
 
-@virtual_time
+@in_virtual_time
 async def test_failed_repetition_is_not_reported_and_does_not_extend_the_search_for_a_server():
     agent = await LanAgent(**CLIENT).start()
     await join(agent, JoinResult(1, ()))

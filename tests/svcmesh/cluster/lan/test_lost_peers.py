@@ -19,13 +19,13 @@ from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import SyncPhase
 from svcmesh.cluster.lan.lost_peers import REJOIN_S, LostPeers
 from tests.gossip.machines import Bench, alive, dead, name, of_type
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.scripted_catalog import ScriptedCatalog
 from tests.svcmesh.cluster.scripted_gossip import (
     FAILED,
     LEFT,
     client,
 )
-from tests.svcmesh.dns.test_startup import virtual_time
 
 STEP_S = 0.25
 HOSTS = [name(number) for number in range(1, 10)]
@@ -116,7 +116,7 @@ class Agent:
             await self.run_for(1)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("peers", [1, 2, 4, 9])
 async def test_agent_that_is_cut_off_is_alone_from_the_first_failure(peers: int) -> None:
     agent = Agent(peers)
@@ -125,7 +125,7 @@ async def test_agent_that_is_cut_off_is_alone_from_the_first_failure(peers: int)
     assert agent.lost == {name(number + 1) for number in range(peers)}
 
 
-@virtual_time
+@in_virtual_time
 async def test_peer_that_failed_while_others_answered_is_not_among_the_lost() -> None:
     agent = Agent(3)
     agent.receive(dead(name(1), 1, "m2"))
@@ -140,7 +140,7 @@ async def test_peer_that_failed_while_others_answered_is_not_among_the_lost() ->
     assert agent.lost == {"m2", "m3"}
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("reporter", "is_refused", "doubt"),
     [("m1", False, None), ("m2", True, None), ("m2", False, Doubt.ALONE)],
@@ -157,7 +157,7 @@ async def test_only_a_failure_without_a_confirmed_crash_counts(
     assert agent.readiness.doubt is doubt
 
 
-@virtual_time
+@in_virtual_time
 async def test_leader_is_never_alone() -> None:
     agent = Agent(1)
     agent.is_leader = True
@@ -169,7 +169,7 @@ async def test_leader_is_never_alone() -> None:
     assert (agent.readiness.doubt, agent.lost) == (Doubt.ALONE, {"m1"})
 
 
-@virtual_time
+@in_virtual_time
 async def test_state_ends_when_every_failed_peer_is_force_left() -> None:
     agent = Agent(2)
     await agent.cut_off()
@@ -179,7 +179,7 @@ async def test_state_ends_when_every_failed_peer_is_force_left() -> None:
     assert (agent.readiness.doubt, agent.lost) == (None, set())
 
 
-@virtual_time
+@in_virtual_time
 async def test_reaped_peer_counts_until_it_is_no_longer_dialed() -> None:
     agent = Agent(1)
     await agent.cut_off()
@@ -191,7 +191,7 @@ async def test_reaped_peer_counts_until_it_is_no_longer_dialed() -> None:
     assert agent.readiness.doubt is None
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("returning", [1, 2])
 async def test_agent_waits_briefly_for_the_other_lost_peers_after_one_returns(
     returning: int,
@@ -207,7 +207,7 @@ async def test_agent_waits_briefly_for_the_other_lost_peers_after_one_returns(
     assert (agent.readiness.doubt, agent.lost) == (None, set())
 
 
-@virtual_time
+@in_virtual_time
 async def test_silence_isolates_a_server_only_while_it_is_not_the_leader() -> None:
     agent = Agent(0)
     await agent.silence_catalog()
@@ -217,7 +217,7 @@ async def test_silence_isolates_a_server_only_while_it_is_not_the_leader() -> No
         assert (agent.readiness.doubt, agent.readiness.is_isolated) == (None, not is_leader)
 
 
-@virtual_time
+@in_virtual_time
 async def test_failure_counts_even_if_its_history_was_evicted(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -229,14 +229,14 @@ async def test_failure_counts_even_if_its_history_was_evicted(
     assert sum("lost contact" in message for message in caplog.messages) == 1
 
 
-@virtual_time
+@in_virtual_time
 async def test_failure_that_was_copied_from_a_peer_does_not_count():
     agent = Agent(0)
     agent.monitor.note(MemberFailed(client("m1", FAILED), is_copied=True))
     assert agent.readiness.doubt is None
 
 
-@virtual_time
+@in_virtual_time
 async def test_pruned_peer_stops_counting_at_once():
     agent = Agent(0)
     agent.monitor.note(MemberFailed(client("m1", FAILED)))
@@ -244,7 +244,7 @@ async def test_pruned_peer_stops_counting_at_once():
     assert (agent.readiness.doubt, agent.lost) == (None, set())
 
 
-@virtual_time
+@in_virtual_time
 async def test_lost_peers_are_dialed_and_awaited_again_after_each_outage():
     agent = Agent(0)
     agent.missing_peers, agent.reconnect = lambda: ["m1"], Mock()
@@ -259,7 +259,7 @@ async def test_lost_peers_are_dialed_and_awaited_again_after_each_outage():
         assert agent.lost == set()
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("is_closed", "doubt"), [(False, None), (True, Doubt.PARTIAL)])
 async def test_partial_catalog_is_served_soon_after_an_election(is_closed, doubt):
     agent = Agent(0)
@@ -275,7 +275,7 @@ async def test_partial_catalog_is_served_soon_after_an_election(is_closed, doubt
     assert agent.readiness.doubt is doubt
 
 
-@virtual_time
+@in_virtual_time
 async def test_leadership_is_not_polled_while_nothing_is_missing():
     agent, statuses = Agent(0), []
     agent.catalog.on_cluster_status = statuses.append

@@ -37,6 +37,7 @@ from svcmesh.cluster.lan.member_sync.sync import (
     SYNCS_PER_S_MAX,
     MemberSync,
 )
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.catalog.replica.local_states import summary
 from tests.svcmesh.cluster.scripted_catalog import records_of
 from tests.svcmesh.cluster.scripted_gossip import (
@@ -45,7 +46,6 @@ from tests.svcmesh.cluster.scripted_gossip import (
     client,
     server,
 )
-from tests.svcmesh.dns.test_startup import virtual_time
 
 PEER = server("s", store="1:a")
 REMOVED = HostRemoved(Removal(1, "removed", 1, Cause.PRUNED), 0)
@@ -110,7 +110,7 @@ class Agent(LanAgent):
         assert not self.task.done()
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("members", "asked"),
     [
@@ -125,7 +125,7 @@ async def test_peer_is_a_live_server_that_supports_syncs_or_else_a_client(member
     assert {name for name, _ in agent.sent} == set(asked)
 
 
-@virtual_time
+@in_virtual_time
 async def test_syncs_start_when_the_catalog_is_ready_and_requested_ones_are_paced():
     agent = await Agent().start()
     agent.catalog.readiness.change(Sync.SYNCING)
@@ -138,7 +138,7 @@ async def test_syncs_start_when_the_catalog_is_ready_and_requested_ones_are_pace
         agent.sync.sync_soon()
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("size", "interval_s"), [(2, INTERVAL_S), (100 * SYNCS_PER_S_MAX, 100)])
 async def test_interval_grows_with_the_pool(size, interval_s):
     agent = await Agent().start()
@@ -147,14 +147,14 @@ async def test_interval_grows_with_the_pool(size, interval_s):
     assert len(agent.requests(Compare)) == 2
 
 
-@virtual_time
+@in_virtual_time
 async def test_sync_with_a_non_member_is_not_a_success():
     agent = await Agent().start()
     with pytest.raises(TimeoutError):
         await agent.sync.sync("reaped")
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("is_server", [False, True])
 async def test_equal_lists_need_no_fetch_except_for_a_servers_first(is_server):
     agent = await Agent(server=is_server).start(differs=False)
@@ -164,7 +164,7 @@ async def test_equal_lists_need_no_fetch_except_for_a_servers_first(is_server):
     assert agent.reconciler.is_in_use
 
 
-@virtual_time
+@in_virtual_time
 async def test_fetched_reports_are_applied_in_batches():
     agent, steps = await Agent().start(), []
 
@@ -177,7 +177,7 @@ async def test_fetched_reports_are_applied_in_batches():
     assert steps == [BATCH_MAX, "other work", 1, "other work"]
 
 
-@virtual_time
+@in_virtual_time
 async def test_sync_requests_the_records_of_fetched_hosts_and_waits_for_them():
     agent = await Agent().start()
     agent.catalog.add_failed_member("c", "id-c")
@@ -188,7 +188,7 @@ async def test_sync_requests_the_records_of_fetched_hosts_and_waits_for_them():
     assert "web" in agent.catalog.view.node("c").services
 
 
-@virtual_time
+@in_virtual_time
 async def test_offer_omits_live_hosts_invalid_names_and_servers_of_a_lost_cluster():
     lost = server("lost", FAILED, store="1:b")
     agent = await Agent().start([PEER, lost])
@@ -206,7 +206,7 @@ async def test_offer_omits_live_hosts_invalid_names_and_servers_of_a_lost_cluste
     assert [one.origin.node_id for one in offer.versions] == ["id-c", "id-t"]
 
 
-@virtual_time
+@in_virtual_time
 async def test_responding_agent_compares_its_list_and_applies_an_offer():
     agent = await Agent().start()
     agent.reconciler.digest.hashes = hashes = tuple(range(64))
@@ -218,7 +218,7 @@ async def test_responding_agent_compares_its_list_and_applies_an_offer():
     assert agent.requested_records() == {("s", "id-c")}
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("failed_count", "is_background", "room"),
     [(FAILED_MAX - 1, True, [1, 1]), (FAILED_MAX + 1, True, [0]), (FAILED_MAX, False, [0, 0])],
@@ -240,7 +240,7 @@ def test_difference_that_a_sync_did_not_change_is_skipped_for_a_limited_number_o
     assert compared == [[1]] * (SYNCS_MAX - 1) + [[0, 1]]
 
 
-@virtual_time
+@in_virtual_time
 async def test_member_list_has_a_version_only_while_gossip_runs():
     agent = await Agent().start()
     agent.reconciler.revision = 1
@@ -249,7 +249,7 @@ async def test_member_list_has_a_version_only_while_gossip_runs():
     assert agent.sync.version is None
 
 
-@virtual_time
+@in_virtual_time
 async def test_one_request_causes_only_one_early_sync():
     agent = await Agent().start()
     await agent.run_for(1)

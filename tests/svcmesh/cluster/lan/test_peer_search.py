@@ -10,8 +10,8 @@ from svcmesh.catalog.replica.messages import SyncPhase
 from svcmesh.cluster.lan.former_peers import RANDOM_PEER_S
 from svcmesh.cluster.lan.peer_search import search_order
 from svcmesh.cluster.lan.peers import LAN_FILES
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.scripted_gossip import LanAgent, client, peers_file
-from tests.svcmesh.dns.test_startup import virtual_time
 
 MANY = [f"c{number}" for number in range(300)]
 
@@ -53,7 +53,7 @@ def dialed(agent):
     return [name for call in agent.gossip.reconnect.mock_calls for name in call.args[0]]
 
 
-@virtual_time
+@in_virtual_time
 async def test_search_pings_forty_peers_a_second_and_two_hundred_in_all():
     agent = await searching(MANY)
     await asyncio.sleep(1)
@@ -62,7 +62,7 @@ async def test_search_pings_forty_peers_a_second_and_two_hundred_in_all():
     assert len(agent.gossip.pinged) == len(set(agent.gossip.pinged)) == 200
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("reached", "expected"), [("", "s"), ("c", "")])
 async def test_only_servers_are_dialed_without_a_response_and_only_while_alone(reached, expected):
     agent = await searching("sc")
@@ -71,14 +71,14 @@ async def test_only_servers_are_dialed_without_a_response_and_only_while_alone(r
     assert dialed(agent) == list(expected)
 
 
-@virtual_time
+@in_virtual_time
 async def test_responding_peers_are_pinged_and_dialed_at_about_one_per_second():
     agent = await searching(MANY, responding=MANY)
     await asyncio.sleep(5)
     assert len(set(dialed(agent))) == len(agent.gossip.pinged) == 6
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("phase", "expected"), [(SyncPhase.READY, "s"), (SyncPhase.STARTING, "sc")]
 )
@@ -91,7 +91,7 @@ async def test_search_continues_until_the_catalog_is_complete(phase, expected):
     assert dialed(agent) == list(expected)
 
 
-@virtual_time
+@in_virtual_time
 async def test_peer_that_gossip_has_found_is_not_pinged():
     agent = await searching("sc")
     agent.catalog.peer_phase = None
@@ -100,14 +100,14 @@ async def test_peer_that_gossip_has_found_is_not_pinged():
     assert agent.gossip.pinged == ["s"]
 
 
-@virtual_time
+@in_virtual_time
 async def test_agent_that_had_left_pings_no_former_peer():
     agent = await searching("sc", has_left=True)
     await asyncio.sleep(60)
     assert agent.gossip.pinged == []
 
 
-@virtual_time
+@in_virtual_time
 async def test_response_that_arrives_after_a_leave_is_ignored(caplog):
     agent = await searching(MANY)
     agent.gossip.ping = lambda *_: asyncio.sleep(1, result=True)
@@ -118,7 +118,7 @@ async def test_response_that_arrives_after_a_leave_is_ignored(caplog):
     assert "ERROR" not in caplog.text
 
 
-@virtual_time
+@in_virtual_time
 async def test_closing_the_pool_cancels_the_pings_in_flight():
     agent = await searching("s")
     response = asyncio.get_running_loop().create_future()

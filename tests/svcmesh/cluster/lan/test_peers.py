@@ -23,7 +23,7 @@ from svcmesh.cluster.lan.peers import (
 )
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.loop.time_slicing import run_sliced
-from tests import virtual
+from tests.support import virtual
 from tests.svcmesh.cluster.scripted_gossip import (
     peers_file,
 )

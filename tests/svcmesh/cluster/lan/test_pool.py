@@ -8,7 +8,7 @@ from svcmesh.cluster.lan.peers import WAN_FILES, PoolState
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from tests.patience import until
+from tests.support.patience import until
 
 
 def new_pool() -> GossipPool:

@@ -11,6 +11,7 @@ from svcmesh.cluster.lan.peers import LAN_FILES
 from svcmesh.cluster.lan.pool import BROADCAST_WAIT_S
 from svcmesh.errors import UnknownMemberError
 from svcmesh.lib.loop.time_slicing import run_sliced
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.scripted_gossip import (
     ALIVE,
     FAILED,
@@ -20,14 +21,13 @@ from tests.svcmesh.cluster.scripted_gossip import (
     peers_file,
     server,
 )
-from tests.svcmesh.dns.test_startup import virtual_time
 
 
 async def saved_files(agent):
     return await run_sliced(agent.state.plan(has_left=False))
 
 
-@virtual_time
+@in_virtual_time
 async def test_pool_that_has_not_started_is_empty_and_saves_nothing():
     agent = LanAgent({LAN_FILES.peers: peers_file("s", servers="s")})
     agent.pool.send_payload("s", b"dropped")
@@ -39,7 +39,7 @@ async def test_pool_that_has_not_started_is_empty_and_saves_nothing():
     assert (agent.state.counted(), await saved_files(agent)) == (None, {})
 
 
-@virtual_time
+@in_virtual_time
 async def test_leaving_keeps_what_a_later_start_needs():
     agent = await LanAgent().start()
     gossip, state = agent.gossip, agent.state
@@ -51,7 +51,7 @@ async def test_leaving_keeps_what_a_later_start_needs():
     assert state.incarnation > gossip.incarnation
 
 
-@virtual_time
+@in_virtual_time
 async def test_address_is_saved_only_once_another_member_has_joined():
     agent = await LanAgent().start()
     agent.gossip.see(agent.gossip.local, client("failed", FAILED))
@@ -60,7 +60,7 @@ async def test_address_is_saved_only_once_another_member_has_joined():
     assert LanAgent(await saved_files(agent)).state.former_address == agent.gossip.local.address
 
 
-@virtual_time
+@in_virtual_time
 async def test_peers_are_saved_with_their_node_ids_if_they_have_any():
     agent = await LanAgent().start()
     assert LAN_FILES.peers not in await saved_files(agent)
@@ -69,7 +69,7 @@ async def test_peers_are_saved_with_their_node_ids_if_they_have_any():
     assert (state.node_ids, state.server_addresses) == ({"s": "id-s"}, {"s": ("10.0.0.1", 8301)})
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("restarted_utc", "age_s"), [(1060, 60), (900, 0)])
 async def test_removal_ages_during_a_restart_unless_the_clock_was_set_back(restarted_utc, age_s):
     agent, removal = await LanAgent().start(), Removal(1, "old", 1, Cause.PRUNED)
@@ -81,7 +81,7 @@ async def test_removal_ages_during_a_restart_unless_the_clock_was_set_back(resta
     assert list(agent.gossip.reconciler.removals) == [(removal, pytest.approx(-age_s, abs=1))]
 
 
-@virtual_time
+@in_virtual_time
 async def test_empty_value_removes_a_tag_and_an_unchanged_one_is_not_gossiped():
     agent = await LanAgent().start()
     before = agent.gossip.local.tags
@@ -93,7 +93,7 @@ async def test_empty_value_removes_a_tag_and_an_unchanged_one_is_not_gossiped():
     agent.pool.set_tag("note", "")
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("seconds", "peer", "tag"), [(2.5, ALIVE, "3"), (0, ALIVE, None), (2.5, FAILED, None)]
 )
@@ -105,7 +105,7 @@ async def test_restart_is_announced_only_to_live_peers_and_gets_time_to_spread(s
     assert asyncio.get_running_loop().time() == (BROADCAST_WAIT_S if tag else 0)
 
 
-@virtual_time
+@in_virtual_time
 async def test_force_leave_accepts_only_members_and_former_peers():
     agent = await LanAgent({LAN_FILES.peers: peers_file("former")}).start()
     agent.gossip.see(client("left", LEFT))
@@ -119,14 +119,14 @@ async def test_force_leave_accepts_only_members_and_former_peers():
     agent.state.note_change.assert_called()
 
 
-@virtual_time
+@in_virtual_time
 async def test_failed_member_is_found_by_its_name_in_any_case():
     agent = await LanAgent().start()
     agent.gossip.see(client("Web", FAILED), client("db"))
     assert [agent.pool.failed_name(name) for name in ("wEB", "db")] == ["Web", None]
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("udp", "tcp", "answers"), [(0.1, None, True), (None, 0.1, True), (None, None, False)]
 )

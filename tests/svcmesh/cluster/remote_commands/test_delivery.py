@@ -26,7 +26,7 @@ from svcmesh.errors import UnknownServiceError
 from svcmesh.net.rpc import ErrorCode, RpcClosedError, RpcRefusedError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.services.definitions.services import ServiceDefinition
-from tests.patience import until
+from tests.support.patience import until
 from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 

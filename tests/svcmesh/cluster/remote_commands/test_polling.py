@@ -20,8 +20,8 @@ from svcmesh.cluster.remote_commands.delivery import DONE_S, SEARCH_S, WAIT_S, D
 from svcmesh.cluster.remote_commands.poller import REFUSED_S, RETRY_S, CommandPoller
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import ErrorCode, RpcClosedError, RpcError
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.wan.virtual_datacenters import now
-from tests.svcmesh.dns.test_startup import virtual_time
 from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 
 COMMAND = RemoteCommand("c", Action.END_MAINTENANCE)
@@ -63,7 +63,7 @@ def test_client_agent_accepts_no_commands_by_rpc():
     assert Server(is_server=False).delivery.methods == {}
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("is_confirmed", [True, False])
 async def test_command_waits_for_a_poll_and_returns_the_confirmation(is_confirmed):
     server = Server()
@@ -74,7 +74,7 @@ async def test_command_waits_for_a_poll_and_returns_the_confirmation(is_confirme
     assert await submitted is is_confirmed
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("passed", "asked", "ends_at"), [(0, {"s2", "s3"}, SEARCH_S), (1, set(), 0)]
 )
@@ -84,7 +84,7 @@ async def test_only_the_first_server_searches_for_the_target(passed, asked, ends
     assert ({one.args[0] for one in server.call.mock_calls}, round(now(), 1)) == (asked, ends_at)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("response", "is_confirmed"), [(None, True), (False, False)])
 async def test_command_for_a_server_goes_directly_to_it(response, is_confirmed):
     server = Server()
@@ -92,7 +92,7 @@ async def test_command_for_a_server_goes_directly_to_it(response, is_confirmed):
     assert await server.delivery.send(RemoteCommand("s3", Action.END_MAINTENANCE)) is is_confirmed
 
 
-@virtual_time
+@in_virtual_time
 async def test_command_without_a_timely_outcome_is_unknown_and_is_not_repeated():
     server = Server()
     poll = await server.poll()
@@ -101,7 +101,7 @@ async def test_command_without_a_timely_outcome_is_unknown_and_is_not_repeated()
     assert await (await server.poll(last=Outcome(poll.result().id))) is None
 
 
-@virtual_time
+@in_virtual_time
 async def test_command_is_not_delivered_if_the_poll_ends_while_its_token_is_resolved():
     server = Server(resolver=Mock(find=lambda _: asyncio.sleep(1, Mock())))
     poll, submitted = await server.poll(), await server.submit(passed=1)
@@ -109,7 +109,7 @@ async def test_command_is_not_delivered_if_the_poll_ends_while_its_token_is_reso
     assert await code_of(submitted) == ErrorCode.UNREACHED
 
 
-@virtual_time
+@in_virtual_time
 async def test_polls_are_limited_in_number_and_end_by_timeout_or_shutdown(monkeypatch):
     monkeypatch.setattr(delivery, "WAITING_MAX", 1)
     server = Server()
@@ -121,7 +121,7 @@ async def test_polls_are_limited_in_number_and_end_by_timeout_or_shutdown(monkey
     assert (await second, round(now())) == (None, WAIT_S)
 
 
-@virtual_time
+@in_virtual_time
 async def test_second_poll_under_one_name_ends_the_first():
     server = Server()
     first, _ = await server.poll(), await server.poll()
@@ -152,7 +152,7 @@ async def polls_after(*responses, execute=None, servers=(["s1"], ["s2"])):
     return polls
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("node", "result", "outcome"),
     [
@@ -168,7 +168,7 @@ async def test_outcome_is_reported_once_to_the_server_that_sent_the_command(node
     assert polls == [(0, "s1", None), (0, "s1", outcome), (0, "s1", None)]
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("error", "pause_s"), [(RpcClosedError(), RETRY_S), (RpcError(ErrorCode.DENIED, ""), REFUSED_S)]
 )
@@ -177,12 +177,12 @@ async def test_failed_poll_is_followed_by_a_pause_and_a_new_choice_of_server(err
     assert polls[-1] == (pause_s, "s2", None)
 
 
-@virtual_time
+@in_virtual_time
 async def test_poller_waits_for_a_server():
     assert await polls_after(servers=([], ["s1"])) == [(RETRY_S, "s1", None)]
 
 
-@virtual_time
+@in_virtual_time
 async def test_only_the_target_can_report_the_outcome_of_a_command():
     server = Server()
     poll, submitted = await server.poll(), await server.submit()

@@ -23,8 +23,8 @@ from svcmesh.cluster.wan.topology import DcServer
 from svcmesh.cluster.wan.wan import WanPool
 from svcmesh.net.rpc import Methods
 from svcmesh.net.rpc.errors import RpcError, RpcRefusedError
-from tests import virtual
-from tests.builders import new_dc_health_table, new_rpc_pool
+from tests.support import virtual
+from tests.support.builders import new_dc_health_table, new_rpc_pool
 from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 from tests.svcmesh.net.rpc.virtual_network import Host, Network, Wire
 from tests.svcmesh.net.rpc.wire import on_the_wire

@@ -12,7 +12,7 @@ from svcmesh.cluster.wan import idempotency
 from svcmesh.cluster.wan.idempotency import REMEMBER_S, RequestMemory
 from svcmesh.cluster.wan.messages import Ticket
 from svcmesh.net.rpc import ErrorCode, RpcError
-from tests import virtual
+from tests.support import virtual
 
 
 def run(scenario: Callable[[RequestMemory, Ticket], Awaitable[None]]) -> None:

@@ -24,8 +24,8 @@ from svcmesh.cluster.wan.server_failures import DOWN_S, ServerAddress
 from svcmesh.net.rpc import RpcClosedError, RpcTimeoutError
 from svcmesh.net.rpc.progress import TRANSFER_S_MAX
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.wan.scripted_servers import LOCAL, REMOTE, ScriptedPool
-from tests.svcmesh.dns.test_startup import virtual_time
 
 
 def monitor_of(pool, *, nearest=(), distance_s=inf):
@@ -36,7 +36,7 @@ def monitor_of(pool, *, nearest=(), distance_s=inf):
     return monitor
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("to", "token", "sent"),
     [
@@ -55,7 +55,7 @@ async def test_local_token_never_leaves_its_datacenter(to, token, sent):
     assert (pool.calls[0].token, TOKEN.get()) == (sent, token)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("is_connected", [False, True])
 @pytest.mark.parametrize(
     ("gossip_s", "tcp_s", "round_trip_s"),
@@ -79,7 +79,7 @@ async def test_timeout_is_extended_by_the_longer_round_trip_estimate(
     assert pool.connect.called is not is_connected
 
 
-@virtual_time
+@in_virtual_time
 async def test_link_reports_the_current_measurements_within_the_bounds_of_its_message():
     monitor = monitor_of(pool := ScriptedPool())
     assert monitor.link(REMOTE) == Link(UNMEASURED_S, SECONDS_MAX)
@@ -87,7 +87,7 @@ async def test_link_reports_the_current_measurements_within_the_bounds_of_its_me
     assert monitor.link(REMOTE) == Link(0.2, 3)
 
 
-@virtual_time
+@in_virtual_time
 async def test_ticket_is_reused_until_it_is_old_or_its_server_has_failed():
     monitor = monitor_of(pool := ScriptedPool())
     for wait_s in 0, TICKET_REUSE_S - 1, 1:
@@ -98,7 +98,7 @@ async def test_ticket_is_reused_until_it_is_old_or_its_server_has_failed():
     assert pool.pings == [0, TICKET_REUSE_S, TICKET_REUSE_S]
 
 
-@virtual_time
+@in_virtual_time
 async def test_server_is_pinged_during_a_call_and_for_a_while_after_it():
     monitor = monitor_of(pool := ScriptedPool(x=[(2 * IN_USE_S, "done")]))
     await asyncio.sleep(1)
@@ -107,7 +107,7 @@ async def test_server_is_pinged_during_a_call_and_for_a_while_after_it():
     assert pool.pings == list(range(1, int(3 * IN_USE_S), int(PING_S)))
 
 
-@virtual_time
+@in_virtual_time
 async def test_pings_are_limited_in_number_and_end_with_the_monitor():
     servers = [ServerAddress(("x", port), "dc2") for port in range(WATCHED_MAX + 1)]
     monitor = monitor_of(pool := ScriptedPool(ping=[(60, "ticket")]), nearest=servers)
@@ -117,7 +117,7 @@ async def test_pings_are_limited_in_number_and_end_with_the_monitor():
     assert (len(pool.pings), asyncio.all_tasks()) == (WATCHED_MAX, {asyncio.current_task()})
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("error", "arriving_bytes", "is_down", "is_dropped"),
     [
@@ -140,7 +140,7 @@ async def test_server_is_down_from_a_failed_ping_to_a_successful_one(
     assert [monitor.has_answered(REMOTE, since=at) for at in (0, PING_S)] == [True, False]
 
 
-@virtual_time
+@in_virtual_time
 async def test_response_to_a_request_ends_a_failure():
     monitor = monitor_of(ScriptedPool())
     monitor.note_down(REMOTE)
@@ -148,14 +148,14 @@ async def test_response_to_a_request_ends_a_failure():
     assert not monitor.down([REMOTE])
 
 
-@virtual_time
+@in_virtual_time
 async def test_pings_are_more_frequent_only_while_a_failure_is_recent():
     monitor_of(pool := ScriptedPool(), nearest=[REMOTE]).note_down(LOCAL)
     await asyncio.sleep(2 * DOWN_S)
     assert (pool.pings[1], pool.pings[-1] - pool.pings[-2]) == (PING_DOWN_S, PING_S / 2)
 
 
-@virtual_time
+@in_virtual_time
 async def test_two_servers_of_a_responsive_datacenter_are_pinged_in_turn():
     pool = ScriptedPool()
     pool.received_bytes = lambda *_: len(pool.pings)
@@ -164,7 +164,7 @@ async def test_two_servers_of_a_responsive_datacenter_are_pinged_in_turn():
     assert pool.pings == [0, 0, 1, 2, 3, 4]
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("down_count", "pinged_count"), [(1, 2), (2, 5)])
 async def test_farther_servers_are_pinged_only_if_the_nearest_are_down(down_count, pinged_count):
     servers = [ServerAddress(("x", port), "dc2") for port in range(5)]

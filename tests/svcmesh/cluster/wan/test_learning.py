@@ -9,7 +9,7 @@ from svcmesh.cluster.wan.learning import DatacenterLearner, ListWanPeers, WanPee
 from svcmesh.errors import DecodeError
 from svcmesh.net.rpc import RpcRefusedError
 from tests.gossip.machines import Bench, address, dead, name
-from tests.svcmesh.dns.test_startup import virtual_time
+from tests.support.virtual import in_virtual_time
 
 KNOWS = WanPeers([("b.dc2", "10.2.0.1", 8302)], is_complete=True, has_seen_others=True)
 IS_NEW = WanPeers([], is_complete=False)
@@ -36,7 +36,7 @@ class NewServer:
         return other
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("others", "has_learned"),
     [((KNOWS, None), True), ((IS_NEW, IS_NEW), True), ((IS_NEW, None), False), ((), False)],

@@ -14,8 +14,8 @@ from svcmesh.cluster.wan.name_guard import NameGuard
 from svcmesh.cluster.wan.name_refusal import NameRefusals
 from svcmesh.cluster.wan.refusal_notices import REFUSAL_NOTICE, Claimant
 from svcmesh.cluster.wan.topology import wan_servers
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.lan.test_lan import member
-from tests.svcmesh.dns.test_startup import virtual_time
 
 
 def server(number, cluster, datacenter="dc1", **fields):
@@ -87,7 +87,7 @@ def test_rivals_and_ambiguous_clusters_are_excluded_except_by_a_development_agen
     assert guard_of(wan=others, is_dev=True).excluded == set()
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("answers", "host", "is_rival"),
     [(True, "10.0.0.4", True), (False, "10.0.0.4", False), (True, "10.0.0.3", False)],

@@ -9,9 +9,9 @@ import pytest
 
 from svcmesh.cluster.wan.name_guard import FILE, RECONNECT_S, RETRY_S, UNCHECKED_MAX, NameGuard
 from svcmesh.cluster.wan.refusal_notices import Claimant
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.scripted_gossip import FAILED, LanAgent
 from tests.svcmesh.cluster.wan.test_name_guard import listed, server
-from tests.virtual import in_virtual_time
 
 HOLDER, SECOND = server(3, "c", "dc2"), server(4, "d", "dc2")
 FAILED_HOLDER = replace(HOLDER, status=FAILED)

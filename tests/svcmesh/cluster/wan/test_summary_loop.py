@@ -11,13 +11,13 @@ from gossip import MemberStatus
 from svcmesh.cluster.wan import summary_loop
 from svcmesh.cluster.wan.summaries.codec import Changes, Hello, decode_untrusted, encode
 from svcmesh.cluster.wan.summaries.machine import Peer
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.scripted_gossip import (
     FAILED,
     LEFT,
     server,
 )
 from tests.svcmesh.cluster.wan.summaries.test_machine import Counts, changes_message
-from tests.svcmesh.dns.test_startup import virtual_time
 
 REMOTE = server("x.dc2", dc="dc2")
 
@@ -39,7 +39,7 @@ class Server:
         self.sent.append((to, type(decode_untrusted(payload)[1])))
 
 
-@virtual_time
+@in_virtual_time
 async def test_summary_goes_only_to_live_svcmesh_servers_that_hold_their_datacenters_name():
     others = server("failed", FAILED), server("consul", svcmesh=None), server("rival")
     publisher = Server(REMOTE, *others, excluded={"rival"})
@@ -48,14 +48,14 @@ async def test_summary_goes_only_to_live_svcmesh_servers_that_hold_their_datacen
     assert publisher.sent == [("x.dc2", Changes), ("x.dc2", Hello), ("x.dc2", Hello)]
 
 
-@virtual_time
+@in_virtual_time
 async def test_summary_goes_to_a_leaving_server_because_it_can_return_without_an_event():
     publisher = Server(replace(REMOTE, status=MemberStatus.LEAVING))
     await asyncio.sleep(2)
     assert ("x.dc2", Changes) in publisher.sent
 
 
-@virtual_time
+@in_virtual_time
 async def test_catalog_change_is_published_without_waiting_for_the_next_round():
     publisher = Server(REMOTE)
     await asyncio.sleep(1.5)
@@ -65,7 +65,7 @@ async def test_catalog_change_is_published_without_waiting_for_the_next_round():
     assert publisher.sent[-1] == ("x.dc2", Changes)
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("status", "services"), [(FAILED, ["db"]), (LEFT, [])])
 async def test_summary_is_kept_until_the_datacenters_servers_have_left(status, services):
     runtime = Server(REMOTE).runtime
@@ -74,7 +74,7 @@ async def test_summary_is_kept_until_the_datacenters_servers_have_left(status, s
     assert [one.name for one in await runtime.services(["dc2"])] == services
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("by_stream", [False, True])
 async def test_only_replies_return_on_the_senders_connection(by_stream):
     publisher, replies = Server(REMOTE, server("b.dc1")), []

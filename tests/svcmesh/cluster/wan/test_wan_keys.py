@@ -12,7 +12,7 @@ from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.cluster.wan.wan_keys import KeyChange, WanKeysError, forward_key_change, serve
 from svcmesh.net.rpc import RpcTimeoutError
-from tests.builders import new_rpc_pool, new_rpc_server
+from tests.support.builders import new_rpc_pool, new_rpc_server
 
 N1, N2 = MemberName("n1.dc1"), MemberName("n2.dc2")
 REPORT = KeyReport(

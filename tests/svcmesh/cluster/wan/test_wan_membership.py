@@ -31,7 +31,8 @@ from svcmesh.cluster.wan.wan import DISCOVERY_WAIT_S, FLOOD_PAUSE_S, TOPOLOGY_CA
 from svcmesh.cluster.wan.wan_keys import KeyChange
 from svcmesh.errors import JoinError
 from svcmesh.net.rpc import RpcTimeoutError
-from tests.builders import new_dc_health_table
+from tests.support.builders import new_dc_health_table
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.scripted_gossip import (
     ALIVE,
     FAILED,
@@ -44,7 +45,6 @@ from tests.svcmesh.cluster.scripted_gossip import (
     server,
 )
 from tests.svcmesh.cluster.wan.virtual_datacenters import now
-from tests.svcmesh.dns.test_startup import virtual_time
 
 LEAVING = MemberStatus.LEAVING
 KEY, OTHER_KEY = bytes(32), bytes(range(32))
@@ -94,7 +94,7 @@ def knowing(*names):
     return {WAN_FILES.peers: peers_file(*names)}
 
 
-@virtual_time
+@in_virtual_time
 async def test_pool_that_has_not_started_knows_only_its_datacenter_and_cannot_join():
     agent = Server(knowing("x.dc2"))
     wan = agent.wan
@@ -107,7 +107,7 @@ async def test_pool_that_has_not_started_knows_only_its_datacenter_and_cannot_jo
         await wan.join("x")
 
 
-@virtual_time
+@in_virtual_time
 async def test_running_pool_joins_and_reports_its_state():
     agent = await Server(encrypt=KEY).start_wan()
     agent.wan_gossip.counters = {"sent": 1}
@@ -115,7 +115,7 @@ async def test_running_pool_joins_and_reports_its_state():
     assert (agent.wan.counters(), agent.wan.stats()["encrypted"]) == ({"sent": 1}, True)
 
 
-@virtual_time
+@in_virtual_time
 async def test_requests_use_only_the_svcmesh_servers_of_one_cluster():
     agent = await Server().start_wan(wan_server("w.dc2"), wan_server("x.dc2"))
     assert agent.names("DC2") == ["w", "x"]
@@ -130,7 +130,7 @@ async def test_requests_use_only_the_svcmesh_servers_of_one_cluster():
     agent.wan_state.note_change.assert_called()
 
 
-@virtual_time
+@in_virtual_time
 async def test_distances_are_measured_again_after_a_short_time():
     agent = await Server().start_wan(wan_server("x.dc2"), wan_server("y.dc3"))
     assert agent.wan.datacenters() == ["dc1", "dc2", "dc3"]
@@ -142,7 +142,7 @@ async def test_distances_are_measured_again_after_a_short_time():
     assert agent.wan.servers("dc2")[0].distance_s == agent.wan.distances()["dc2"] == 0.2
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("status", "datacenters"), [(FAILED, ["dc1", "dc2"]), (LEFT, ["dc1"])])
 async def test_datacenter_outlives_its_reaped_servers_unless_they_left(status, datacenters):
     agent = await Server().start_wan(wan_server("x.dc2", status))
@@ -151,13 +151,13 @@ async def test_datacenter_outlives_its_reaped_servers_unless_they_left(status, d
     assert (await agent.listed_peers()).has_seen_others
 
 
-@virtual_time
+@in_virtual_time
 async def test_remembered_datacenter_is_listed_once_when_one_of_its_servers_returns():
     agent = await Server(knowing("x.dc2", "y.dc2")).start_wan(wan_server("x.dc2"))
     assert agent.wan.datacenters() == ["dc1", "dc2"]
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("query", ["places", "services"])
 @pytest.mark.parametrize(
     ("settings", "joined", "waits"),
@@ -178,7 +178,7 @@ async def test_starting_server_waits_briefly_for_an_expected_datacenter(
     assert round(now()) == DISCOVERY_WAIT_S * waits
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("other", "is_learning"),
     [
@@ -198,7 +198,7 @@ async def test_list_of_datacenters_waits_for_the_other_live_svcmesh_servers(othe
     assert not (await agent.listed_peers()).is_complete
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("has_seen_others", [False, True])
 async def test_datacenters_that_another_server_lists_are_saved_and_passed_on(has_seen_others):
     agent, peers = await Server().start_wan(), [("x.dc2", "10.0.2.1", 8302)]
@@ -210,7 +210,7 @@ async def test_datacenters_that_another_server_lists_are_saved_and_passed_on(has
     agent.wan_state.note_change.assert_called()
 
 
-@virtual_time
+@in_virtual_time
 async def test_new_lan_server_is_joined_promptly():
     agent = await Server().start_wan()
     await asyncio.sleep(1)
@@ -221,7 +221,7 @@ async def test_new_lan_server_is_joined_promptly():
     )
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("failed", "rejoins"), [("x.dc2", True), ("b.dc1", False)])
 async def test_join_addresses_are_retried_only_for_a_lost_remote_datacenter(failed, rejoins):
     agent = await Server().start_wan(wan_server("x.dc2"), wan_server("b.dc1"))
@@ -232,7 +232,7 @@ async def test_join_addresses_are_retried_only_for_a_lost_remote_datacenter(fail
     assert (agent.wan_gossip.join.call_count > 1) is rejoins
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("own", "other", "is_retired"),
     [
@@ -250,7 +250,7 @@ async def test_datacenter_is_retired_only_if_all_its_servers_leave(own, other, i
     assert agent.wan.is_retired() is is_retired
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("former", "joined", "refuses"),
     [("b.dc1", "b.dc1", True), ("x.dc2", "b.dc1", False), ("b.dc1", "x.dc2", False)],
@@ -261,7 +261,7 @@ async def test_only_a_cluster_that_was_never_federated_refuses_a_namesake(former
     assert bool(agent.wan_gossip.admit_pool([namesake], False)) is refuses
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("is_copy", [False, True])
 async def test_pool_admits_only_servers_and_a_cloned_host_admits_none(is_copy):
     original = msgspec.json.encode(Identity("id-me", "b", Address("10.0.0.1", 8301)))
@@ -270,7 +270,7 @@ async def test_pool_admits_only_servers_and_a_cloned_host_admits_none(is_copy):
     assert bool(agent.wan_gossip.admit([wan_server("x.dc2")])) is is_copy
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("status", "at_first"), [(LEFT, ["new"]), (FAILED, [])])
 async def test_name_passes_on_once_its_cluster_has_left_or_has_not_reconnected(status, at_first):
     agent = await Server().start_wan(wan_server("old.dc2"), wan_server("old.dc2", status))
@@ -281,7 +281,7 @@ async def test_name_passes_on_once_its_cluster_has_left_or_has_not_reconnected(s
     assert agent.names("dc2") == ["new"]
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("rtt_s", "holder"), [(0.1, "old"), (None, "new")])
 async def test_cluster_regains_its_name_only_if_it_responded_beside_its_rival(rtt_s, holder):
     old, new = wan_server("old.dc2"), wan_server("new.dc2", store="1:other")
@@ -296,7 +296,7 @@ async def test_cluster_regains_its_name_only_if_it_responded_beside_its_rival(rt
     assert restarted.names("dc2") == [holder]
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(("reaped", "at_first"), [([["first"]], ["new"]), ([], [])])
 async def test_upgraded_server_does_not_wait_for_a_replaced_cluster(reaped, at_first):
     old, new = wan_server("old.dc2", store="1:first"), wan_server("new.dc2", store="1:other")
@@ -307,7 +307,7 @@ async def test_upgraded_server_does_not_wait_for_a_replaced_cluster(reaped, at_f
     assert restarted.names("dc2") == ["old"]
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("is_lans", [False, True])
 @pytest.mark.parametrize(
     ("settings", "has_own_key"),
@@ -325,7 +325,7 @@ async def test_lan_key_change_skips_a_wan_pool_with_its_own_key(settings, has_ow
     assert agent.wan_gossip.change_keys.called is not (is_lans and has_own_key)
 
 
-@virtual_time
+@in_virtual_time
 async def test_missing_acl_replica_is_announced_and_reported_by_other_datacenters():
     agent = await Server().start_wan(
         wan_server("x.dc2", no_acl_replica="1"),
@@ -338,7 +338,7 @@ async def test_missing_acl_replica_is_announced_and_reported_by_other_datacenter
         assert agent.wan.failures().keys() == {"datacenter dc2"}
 
 
-@virtual_time
+@in_virtual_time
 async def test_datacenter_has_failed_since_its_last_server_did():
     agent = await Server().start_wan(wan_server("x.dc2", FAILED), wan_server("y.dc2", FAILED))
     agent.wan_gossip.accusations = {"x.dc2": [(20, None)], "y.dc2": [(10, None)]}.get
@@ -346,7 +346,7 @@ async def test_datacenter_has_failed_since_its_last_server_did():
     assert [one.failed_utc for one in health] == [None, 20]
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize(
     ("reason", "udp_s", "tcp_s", "is_blocked"),
     [
@@ -373,7 +373,7 @@ async def test_member_that_only_tcp_reaches_is_reported_until_udp_works(
     assert agent.wan.blocked_udp.warnings() == {}
 
 
-@virtual_time
+@in_virtual_time
 @pytest.mark.parametrize("stop", ["leave", "close"])
 async def test_summaries_and_background_work_end_when_the_pool_stops(stop):
     agent, replies = await Server().start_wan(wan_server("x.dc2")), []
@@ -390,7 +390,7 @@ async def test_summaries_and_background_work_end_when_the_pool_stops(stop):
     assert (gossip.send_payload.called, asyncio.all_tasks()) == (False, {asyncio.current_task()})
 
 
-@virtual_time
+@in_virtual_time
 async def test_tests_for_blocked_udp_do_not_overlap_and_end_once_udp_works():
     agent = await Server().start_wan()
 

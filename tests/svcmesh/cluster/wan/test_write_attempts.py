@@ -19,7 +19,7 @@ from svcmesh.net.rpc import (
     RpcRefusedError,
     RpcTimeoutError,
 )
-from tests import virtual
+from tests.support import virtual
 
 TICKET = Ticket(b"boot", 0.0)
 VOID, OVERLOADED = RpcError(ErrorCode.VOID, ""), RpcError(ErrorCode.OVERLOADED, "")

@@ -16,8 +16,8 @@ from svcmesh.catalog.view.change_log import ChangeKind
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.history import recorder
 from svcmesh.diagnostics.history.recorder import FILE, HistoryRecorder
-from tests.builders import new_change_log
-from tests.patience import until
+from tests.support.builders import new_change_log
+from tests.support.patience import until
 
 N1, N2 = NodeId("id-1"), NodeId("id-2")
 WEB = ServiceRecord("web-1", "web", port=80, meta={"version": "1"})

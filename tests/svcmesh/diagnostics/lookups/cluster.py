@@ -17,10 +17,10 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcRefusedError
 from svcmesh.net.rpc.packing import pack
 from tests.dnsserver.fakes import wire_name
+from tests.support.virtual import run
 from tests.svcmesh.api.fakes import FakeAgent, config
 from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
-from tests.virtual import run
 
 START_UTC = 1_800_000_000
 HOST = ExternalNode("host")

@@ -11,9 +11,9 @@ from svcmesh.integrations.eureka.instances import definition, lease_id
 from svcmesh.integrations.eureka.registry import CHANGES_S, InstanceRegistry
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.services.checks.maintenance import maintenance_id
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.integrations.eureka.test_registry import WEB, Shown, read, status
 from tests.svcmesh.services.test_local import local_state
-from tests.virtual import in_virtual_time
 
 LEASE_S = 2 * int(CHANGES_S)
 INSTANCE = replace(WEB, lease_s=LEASE_S)

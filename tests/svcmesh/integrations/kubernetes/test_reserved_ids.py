@@ -8,7 +8,7 @@ from svcmesh.errors import ConfigError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.services.local import LocalSettings
-from tests.builders import new_local_state
+from tests.support.builders import new_local_state
 from tests.svcmesh.services.world import Published, service, ttl
 
 POD = "k8s:east:shop:web:web-0"

@@ -22,8 +22,8 @@ from svcmesh.integrations.kubernetes.sync import KubernetesSync
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.events import is_set_within
-from tests import virtual
-from tests.builders import new_acl_resolver
+from tests.support import virtual
+from tests.support.builders import new_acl_resolver
 from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.integrations.kubernetes.objects import Json
 

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from svcmesh.integrations.templates.runner import Job
-from tests.builders import new_template_runner
+from tests.support.builders import new_template_runner
 from tests.svcmesh.integrations.templates.test_runner import Agent
 
 APP_UID = 12345

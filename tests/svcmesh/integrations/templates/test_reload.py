@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from svcmesh.integrations.templates.runner import Job
-from tests.builders import new_template_runner
-from tests.patience import until
+from tests.support.builders import new_template_runner
+from tests.support.patience import until
 from tests.svcmesh.integrations.templates.test_runner import Agent, instance, play, wait_for_content
 
 SHARED = "{% set count = service('web') | length %}"

@@ -9,7 +9,7 @@ import pytest
 
 from svcmesh.integrations.templates.runner import Job
 from svcmesh.integrations.templates.weights import whole_weights
-from tests.builders import new_template_runner
+from tests.support.builders import new_template_runner
 from tests.svcmesh.integrations.templates.test_runner import Agent, instance
 
 ROUTED = "{% for one in routed('web') %}{{ one.id }}={{ one.weight }} {% endfor %}"

@@ -23,11 +23,11 @@ from svcmesh.integrations.templates.services import safe_name
 from svcmesh.lib.loop import backoff
 from svcmesh.net.acl_filtering import AclFiltering
 from svcmesh.net.api_connection import ApiConnection
-from tests import virtual
-from tests.builders import new_template_runner
 from tests.interop.processes import wait_until
-from tests.patience import until
-from tests.permissions import create_shared_file, permissions_of
+from tests.support import virtual
+from tests.support.builders import new_template_runner
+from tests.support.patience import until
+from tests.support.permissions import create_shared_file, permissions_of
 
 
 class Agent(Transport):

@@ -6,9 +6,9 @@ from contextlib import asynccontextmanager
 import pytest
 
 from svcmesh.integrations.templates.runner import Job
-from tests.builders import new_template_runner
+from tests.support.builders import new_template_runner
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.integrations.templates.test_runner import Agent
-from tests.virtual import in_virtual_time
 
 CONNECTED, ALONE, RESTARTED = "connected", "alone", "restarted without peers"
 

@@ -20,8 +20,8 @@ from svcmesh.client.transport import Transport
 from svcmesh.integrations.templates.runner import Job
 from svcmesh.net.api_connection import resolve_api_connection
 from svcmesh.testing import dev_agent
-from tests.builders import new_template_runner
 from tests.interop.processes import PATIENCE_S, Child, fetch, killed_on_exit, wait_until
+from tests.support.builders import new_template_runner
 
 ROOT, NARROW = (f"{digit * 8}-1111-1111-1111-111111111111" for digit in "12")
 SVCMESH = [sys.executable, "-m", "svcmesh_cli"]

@@ -18,9 +18,9 @@ from svcmesh.integrations.xds.calls import MESSAGE_BYTES_MAX, Call, CallError, C
 from svcmesh.integrations.xds.messages import ENDPOINTS
 from svcmesh.integrations.xds.stream import NAMES_MAX, DiscoveryStream
 from svcmesh.lib.golang.protobuf import MessageError, text
-from tests.builders import new_connection_limiter
-from tests.garbage import track_new_objects
-from tests.patience import until
+from tests.support.builders import new_connection_limiter
+from tests.support.garbage import track_new_objects
+from tests.support.patience import until
 
 METHOD = "/test/Echo"
 BAD = "that (of a\nb) was 100 % bäd"

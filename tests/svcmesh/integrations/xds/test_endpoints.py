@@ -42,13 +42,13 @@ from svcmesh.queries.execution import QuerySource
 from svcmesh.queries.failover import Requester
 from svcmesh.queries.result_cache import QueryUnavailableError
 from svcmesh.services.definitions.services import parse_service_definition
-from tests.builders import new_instances, new_service_endpoints
-from tests.patience import until
+from tests.support.builders import new_instances, new_service_endpoints
+from tests.support.patience import until
+from tests.support.virtual import run
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.dns.test_directory import put, view_with_web
 from tests.svcmesh.integrations.xds.assignments import assignment
-from tests.virtual import run
 
 READY = Readiness(Sync.COMPLETE)
 WEB = endpoint("10.0.0.1", 80, 10)

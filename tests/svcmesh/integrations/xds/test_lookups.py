@@ -5,10 +5,10 @@ from asyncio import sleep
 from dnsserver.names import ServiceName
 from dnsserver.records import NOERROR, NXDOMAIN
 from svcmesh.integrations.xds.endpoints import ServiceEndpoints, Subscription
-from tests.builders import new_instances
+from tests.support.builders import new_instances
+from tests.support.virtual import run
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.diagnostics.lookups.cluster import register
-from tests.virtual import run
 
 
 def test_subscription_counts_at_its_start_then_once_a_minute_or_more_often_if_empty() -> None:

@@ -25,10 +25,10 @@ from svcmesh.lib.golang.protobuf import message, nested_fields_untrusted, text, 
 from svcmesh.mesh.certificates import with_root
 from svcmesh.mesh.records import ConfigEntry, Intention
 from svcmesh.services.definitions.services import parse_service_definition
-from tests.builders import new_instances, new_service_endpoints
+from tests.support.builders import new_instances, new_service_endpoints
+from tests.support.virtual import run
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.virtual import run
 
 UPSTREAM = {"DestinationName": "db", "LocalBindPort": 9000}
 QUERY = {"DestinationType": "prepared_query", "DestinationName": "near", "LocalBindPort": 9001}

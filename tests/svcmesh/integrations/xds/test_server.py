@@ -10,8 +10,8 @@ from svcmesh.integrations.xds.proxies import Proxies
 from svcmesh.integrations.xds.server import XdsServer
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.telemetry.metrics import Metrics
-from tests.builders import new_connection_limiter, new_instances
-from tests.patience import until
+from tests.support.builders import new_connection_limiter, new_instances
+from tests.support.patience import until
 from tests.svcmesh.agent.test_integrations import ADDRESS, XdsClient
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.integrations.xds.test_endpoints import following

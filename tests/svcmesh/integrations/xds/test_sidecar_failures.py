@@ -14,11 +14,11 @@ from svcmesh.integrations.xds.sidecar_failures import DENIAL_KEPT_S, SidecarFail
 from svcmesh.integrations.xds.stream import DiscoveryStream
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.execution import QuerySource
-from tests.builders import new_instances, new_service_endpoints
+from tests.support.builders import new_instances, new_service_endpoints
+from tests.support.virtual import run
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.integrations.xds.test_proxies import Envoy, register
-from tests.virtual import run
 
 ALL = frozenset[str]()
 

@@ -8,9 +8,9 @@ import pytest
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import RETRY_S, GroupCommitter
-from tests.patience import until
-from tests.task_limit import at_task_limit
-from tests.virtual import run
+from tests.support.patience import until
+from tests.support.task_limit import at_task_limit
+from tests.support.virtual import run
 
 
 class RecordingDir(DataDir):

@@ -16,11 +16,11 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import RETRY_S, GroupCommitter
 from svcmesh.services import last_states
 from svcmesh.services.persistence import load_persisted
-from tests.builders import new_peer_discovery
-from tests.patience import until
+from tests.support.builders import new_peer_discovery
+from tests.support.patience import until
+from tests.support.virtual import run
 from tests.svcmesh.lib.disk.faults import FullDisk
 from tests.svcmesh.services.world import Published, local_state, ttl
-from tests.virtual import run
 
 
 @pytest.mark.parametrize("latest", [b"2", None])

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.processes import wait_until
-from tests.pipes import LivenessPipe
+from tests.support.pipes import LivenessPipe
 
 RUN = """
 import asyncio, sys

@@ -11,8 +11,8 @@ import pytest
 
 from svcmesh.lib.loop import children
 from svcmesh.lib.loop.children import managed_child, raise_descriptor_limit, start_child
-from tests.jobs import CleanupJob
-from tests.patience import until
+from tests.support.jobs import CleanupJob
+from tests.support.patience import until
 
 
 @pytest.fixture(autouse=True)

@@ -8,7 +8,7 @@ import pytest
 from svcmesh.errors import StorageError
 from svcmesh.lib.loop.tasks import SharedTasks, uninterrupted
 from svcmesh.services.probes.errors import ProbeError
-from tests.garbage import track_new_objects
+from tests.support.garbage import track_new_objects
 
 
 async def test_shared_task_survives_cancellation_of_its_first_caller() -> None:

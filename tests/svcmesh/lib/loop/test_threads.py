@@ -11,7 +11,7 @@ import pytest
 from svcmesh.lib.loop import threads
 from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.lib.loop.threads import WorkerThread, import_in_thread, in_thread, prefetch
-from tests.task_limit import at_task_limit
+from tests.support.task_limit import at_task_limit
 
 
 async def test_result_and_exception_are_propagated() -> None:

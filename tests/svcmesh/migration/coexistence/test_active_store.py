@@ -9,8 +9,8 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.store.cutover.cutover_state import INITIAL_STATE, CutoverState
 from svcmesh.store.state.cutover_component import CutoverPhase
-from tests.builders import new_active_store_tracker
-from tests.virtual import run
+from tests.support.builders import new_active_store_tracker
+from tests.support.virtual import run
 
 
 def test_consul_is_active_by_default():

@@ -6,7 +6,7 @@ from random import Random
 
 from svcmesh.migration.coexistence.blocking import ConsulBlockingQueries
 from svcmesh.migration.coexistence.request import ConsulRequest
-from tests.builders import new_consul_servers
+from tests.support.builders import new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
 
 

@@ -16,8 +16,8 @@ from svcmesh.migration.coexistence.catalog_sync import Agent, CatalogSyncer
 from svcmesh.services.checks.table import CheckState
 from svcmesh.services.definitions.checks import CheckDefinition, Maintenance
 from svcmesh.services.definitions.services import parse_service_definition
-from tests.builders import new_consul_servers
-from tests.patience import until
+from tests.support.builders import new_consul_servers
+from tests.support.patience import until
 from tests.svcmesh.dns.test_directory import view_with_web
 from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
 from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker

@@ -13,9 +13,9 @@ from svcmesh.migration.coexistence.dns_directory import CoexistenceDirectory
 from svcmesh.migration.coexistence.dns_lookups import name_methods
 from svcmesh.migration.coexistence.reads import CoexistenceCalls, ConsulReads
 from svcmesh.migration.coexistence.servers import ConsulServers
-from tests.builders import new_catalog_directory, new_consul_servers, new_remote_names
 from tests.dnsserver.fakes import NOW_UTC, Seen, decode, query
-from tests.patience import until
+from tests.support.builders import new_catalog_directory, new_consul_servers, new_remote_names
+from tests.support.patience import until
 from tests.svcmesh.dns.test_directory import view_with_web
 from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
 from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker

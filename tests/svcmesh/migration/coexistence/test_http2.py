@@ -18,7 +18,7 @@ from svcmesh.migration.coexistence.http2 import Http2Connection
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.net.rpc import OutgoingTlsPolicy
-from tests.builders import new_consul_servers
+from tests.support.builders import new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
 from tests.svcmesh.migration.coexistence.test_proxy import fine
 from tests.svcmesh.net.tls.certificates import make_certificate

@@ -2,7 +2,7 @@
 
 from svcmesh.acl.authorizer import Resource
 from svcmesh.migration.coexistence.known_names import known_names
-from tests.builders import new_change_log
+from tests.support.builders import new_change_log
 from tests.svcmesh.agent.acl_server import acl_server
 
 NAMES = {Resource.NODE: {"rds"}, Resource.SERVICE: {"Pg", "pg"}, Resource.QUERY: {"main"}}

@@ -18,8 +18,8 @@ from svcmesh.migration.coexistence import mesh_replica as module
 from svcmesh.migration.coexistence.mesh_replica import FILE, ConsulMesh
 from svcmesh.migration.coexistence.mesh_responses import intentions_untrusted
 from svcmesh.migration.coexistence.reads import ConsulReads
-from tests.builders import new_consul_servers
-from tests.patience import until
+from tests.support.builders import new_consul_servers
+from tests.support.patience import until
 from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
 from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
 

@@ -14,7 +14,7 @@ from svcmesh.migration.coexistence.reads import ConsulReads
 from svcmesh.services.active import ActiveServices
 from svcmesh.services.checks.alias import NotKnownYetError, OtherNodes
 from svcmesh.services.definitions.checks import Alias, CheckDefinition
-from tests.builders import new_active_store_tracker, new_consul_servers
+from tests.support.builders import new_active_store_tracker, new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
 
 

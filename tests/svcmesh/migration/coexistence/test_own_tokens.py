@@ -7,7 +7,7 @@ from svcmesh.acl.authorizer import Authorizer
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
-from tests.builders import new_acl_resolver
+from tests.support.builders import new_acl_resolver
 from tests.svcmesh.api.acl_fakes import Tokens
 
 

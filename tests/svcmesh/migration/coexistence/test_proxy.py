@@ -15,7 +15,7 @@ from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreT
 from svcmesh.migration.coexistence.proxy import ConsulProxy
 from svcmesh.net.http.messages import ApiError, Request, Response, await_result
 from svcmesh.net.http.routing import split_target
-from tests.builders import new_consul_servers
+from tests.support.builders import new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
 
 LOCAL = Response(b"from here")

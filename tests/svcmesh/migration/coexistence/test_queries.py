@@ -12,7 +12,7 @@ from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.queries import query_methods
 from svcmesh.migration.coexistence.reads import CoexistenceCalls, ConsulReads
 from svcmesh.queries.execution import QueryNotFoundError
-from tests.builders import new_consul_servers, new_query_failover
+from tests.support.builders import new_consul_servers, new_query_failover
 from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
 from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
 

@@ -12,10 +12,10 @@ from svcmesh.cluster.wan.outages import PROBE_SERVICE, DatacenterOutages
 from svcmesh.dns.remote_codec import LookupService
 from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.reads import CoexistenceCalls, ConsulReads
-from tests.builders import new_consul_servers
+from tests.support.builders import new_consul_servers
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.migration.coexistence.consul import consul
 from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker, fine
-from tests.virtual import in_virtual_time
 
 DATACENTERS = ["dc1", "dc2", "dc3"]
 

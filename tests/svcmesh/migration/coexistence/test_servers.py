@@ -10,7 +10,7 @@ from svcmesh.migration.coexistence import servers as module
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.migration.coexistence.server import ConsulUnreachableError
 from svcmesh.migration.coexistence.servers import ConsulOutcomeUnknownError, ConsulServers
-from tests.builders import new_consul_servers
+from tests.support.builders import new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import (
     FakeConsul,
     FakeRequest,

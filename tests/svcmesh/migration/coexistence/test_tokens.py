@@ -18,7 +18,7 @@ from svcmesh.config import load_config
 from svcmesh.migration.coexistence import servers as servers_module
 from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.tokens import ConsulTokens
-from tests.builders import new_consul_servers
+from tests.support.builders import new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
 from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
 

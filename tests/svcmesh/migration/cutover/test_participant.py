@@ -19,7 +19,7 @@ from svcmesh.migration.cutover.participant import Cutover
 from svcmesh.migration.cutover.survey import QUERY, AgentReport
 from svcmesh.net.tls.certificate import Certificate
 from svcmesh.store.cutover.cutover_state import INITIAL_STATE
-from tests.patience import until
+from tests.support.patience import until
 
 
 async def reported_faults(

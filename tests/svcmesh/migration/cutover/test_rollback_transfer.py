@@ -10,7 +10,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.migration.cutover.export import ExportedState
 from svcmesh.migration.cutover.rollback_records import Voter
 from svcmesh.migration.cutover.rollback_transfer import RollbackState, RollbackTransfer
-from tests.virtual import run
+from tests.support.virtual import run
 
 OFFER = RollbackState(5, 3, 90, 3, tuple(Voter(node, f"id-{node}", node) for node in ("s1", "s2")))
 

@@ -7,7 +7,7 @@ import pytest
 from svcmesh.errors import SvcmeshError
 from svcmesh.migration.cutover.request import CutoverRequest
 from svcmesh.migration.cutover.rpc import CutoverRpc
-from tests.builders import new_forwarder, new_rpc_pool
+from tests.support.builders import new_forwarder, new_rpc_pool
 
 
 @pytest.mark.parametrize("missing", ["svcmesh has no server", None])

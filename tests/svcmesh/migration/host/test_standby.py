@@ -16,7 +16,7 @@ from svcmesh.migration.host.handover import Go, Handover, LastCheckResult, LiveS
 from svcmesh.migration.host.ports import PortError
 from svcmesh.migration.host.standby import StandbyAgent, takes_over
 from svcmesh.services.persistence import REGISTRATIONS, load_persisted
-from tests.kernel_features import needs_boot_id
+from tests.support.kernel_features import needs_boot_id
 from tests.svcmesh.migration.host.recorded import CHECKS, NODE_ID, TOKEN, WORKER, write_consul_dir
 
 OTHER = WORKER | {"Service": WORKER["Service"] | {"ID": "late"}}

@@ -16,8 +16,8 @@ from svcmesh.net.http.blocking import SLICE_S, WAKE_BATCH, BlockingQueries, Wait
 from svcmesh.net.http.cache import CachedResponse, QueryKey
 from svcmesh.net.http.connection import Connection
 from svcmesh.net.http.messages import HandlerResult, Request, Response
-from tests.garbage import track_new_objects
-from tests.patience import until
+from tests.support.garbage import track_new_objects
+from tests.support.patience import until
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.net.http.wire import Wire, head_lines, run
 

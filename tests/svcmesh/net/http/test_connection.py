@@ -31,8 +31,8 @@ from svcmesh.net.http.messages import (
 )
 from svcmesh.net.http.server import HttpServer
 from svcmesh.net.http.settings import UnixSocketSettings
-from tests.builders import new_connection_limiter
-from tests.patience import until
+from tests.support.builders import new_connection_limiter
+from tests.support.patience import until
 
 GET = b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n"
 PUT = b"PUT /a HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello"

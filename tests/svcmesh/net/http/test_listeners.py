@@ -22,8 +22,8 @@ from svcmesh.net.http.guard import RequestGuard
 from svcmesh.net.http.listeners import TcpAddress, UnixAddress, listen_early, listener_names
 from svcmesh.net.http.settings import UnixSocketSettings
 from svcmesh.net.tls.contexts import TlsMaterial
-from tests.builders import new_http_api
-from tests.networks import OWN_ADDRESS, needs_ipv6
+from tests.support.builders import new_http_api
+from tests.support.networks import OWN_ADDRESS, needs_ipv6
 from tests.svcmesh.api.fakes import FakeAgent, config
 from tests.svcmesh.net.http.wire import wired
 from tests.svcmesh.net.tls.certificates import make_certificate

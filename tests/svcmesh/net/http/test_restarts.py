@@ -20,10 +20,10 @@ from svcmesh.net.http.messages import (
 )
 from svcmesh.net.http.server import HttpServer
 from svcmesh.net.http.settings import UnixSocketSettings
-from tests.builders import new_connection_limiter
-from tests.kernel_features import needs_pollrdhup
-from tests.networks import OWN_ADDRESS
-from tests.patience import until
+from tests.support.builders import new_connection_limiter
+from tests.support.kernel_features import needs_pollrdhup
+from tests.support.networks import OWN_ADDRESS
+from tests.support.patience import until
 from tests.svcmesh.net.http.test_connection import GET, PUT, Peer, echo, immediate, run
 
 

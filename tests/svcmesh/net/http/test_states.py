@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from svcmesh.net.http.connection import Connection, ServerContext
 from svcmesh.net.http.messages import DeferredResponse, Request, Response
 from svcmesh.net.http.states import RESPONSE_TRANSITIONS, Event, ReceiveState, ResponseState
-from tests.builders import new_connection_limiter
+from tests.support.builders import new_connection_limiter
 
 
 class Wire(asyncio.Transport):

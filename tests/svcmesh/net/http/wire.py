@@ -8,7 +8,7 @@ from svcmesh.api import HttpApi
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
 from svcmesh.net.http.listeners import TcpAddress
-from tests.builders import new_http_api
+from tests.support.builders import new_http_api
 from tests.svcmesh.api.fakes import FakeAgent
 
 

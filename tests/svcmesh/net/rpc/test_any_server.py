@@ -14,7 +14,7 @@ from svcmesh.net.rpc import (
     ask_any,
     call_any,
 )
-from tests import virtual
+from tests.support import virtual
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool, outcome_of
 
 

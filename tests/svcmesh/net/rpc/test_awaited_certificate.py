@@ -7,7 +7,7 @@ import pytest
 from svcmesh.agent.enrollment.messages import Hello
 from svcmesh.net.rpc import RpcRefusedError
 from svcmesh.net.rpc.frames import rejection_frame
-from tests.builders import new_rpc_pool
+from tests.support.builders import new_rpc_pool
 
 
 @pytest.mark.parametrize("was_waiting", [True, False])

@@ -9,7 +9,7 @@ import pytest
 from svcmesh.net.rpc import Methods, OutgoingTlsPolicy, RpcClosedError, RpcPool, RpcRefusedError
 from svcmesh.net.rpc.cluster_check import ClusterCheck
 from svcmesh.net.rpc.frames import LENGTH, pack_control
-from tests.builders import new_rpc_server
+from tests.support.builders import new_rpc_server
 from tests.svcmesh.net.rpc.wire import raw
 
 

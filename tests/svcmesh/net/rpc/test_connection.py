@@ -11,8 +11,8 @@ from svcmesh.net.rpc import Connection, Methods, connection
 from svcmesh.net.rpc.connection import TRANSITIONS, URGENT_BYTES, State
 from svcmesh.net.rpc.parts import UNSENT_BYTES_MAX
 from svcmesh.net.rpc.sockets import SendState
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.net.rpc.test_misbehaving_peers import Recorder, frame
-from tests.virtual import in_virtual_time
 
 
 class Transport(Recorder):

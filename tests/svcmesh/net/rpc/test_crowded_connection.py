@@ -26,8 +26,8 @@ from svcmesh.net.rpc.frames import PIECE_BYTES, pack_in_pieces
 from svcmesh.net.rpc.parts import PART_BYTES
 from svcmesh.store.forwarding.messages import ApplyWrites, RenewSession, RunQuery
 from svcmesh.store.results import ConsistencyMode
-from tests import virtual
-from tests.builders import new_rpc_pool
+from tests.support import virtual
+from tests.support.builders import new_rpc_pool
 from tests.svcmesh.net.rpc import virtual_network
 from tests.svcmesh.net.rpc.test_slow_links import MB, SERVER, now
 from tests.svcmesh.net.rpc.virtual_network import Host, Network, Wire

@@ -10,7 +10,7 @@ import pytest
 
 from svcmesh.net.rpc import Methods, RpcClosedError, RpcError, RpcPool, RpcServer, RpcTimeoutError
 from svcmesh.net.rpc.serving import Reply, ServedCalls
-from tests.builders import new_rpc_pool, new_rpc_server
+from tests.support.builders import new_rpc_pool, new_rpc_server
 from tests.svcmesh.net.rpc.wire import raw
 
 Address = tuple[str, int]

@@ -23,8 +23,8 @@ from svcmesh.net.rpc import (
 )
 from svcmesh.net.rpc.errors import RpcClosedError, RpcRefusedError, RpcTimeoutError
 from svcmesh.net.rpc.serving import DEADLINE_S_MAX, seconds_untrusted
-from tests.builders import new_rpc_pool, new_rpc_server
-from tests.networks import needs_ipv6
+from tests.support.builders import new_rpc_pool, new_rpc_server
+from tests.support.networks import needs_ipv6
 from tests.svcmesh.net.rpc.wire import raw
 
 Address = tuple[str, int]

@@ -12,7 +12,7 @@ from svcmesh.net.rpc.frames import (
     unpack_untrusted,
 )
 from svcmesh.net.rpc.packing import pack, typed_decoder
-from tests.sampling import given_sampled
+from tests.support.sampling import given_sampled
 
 NAMES = st.binary(max_size=6).map(lambda raw: raw.decode("utf-8", "surrogateescape"))
 

@@ -11,7 +11,7 @@ import pytest
 from svcmesh.agent.enrollment.messages import Hello
 from svcmesh.net.rpc import OutgoingTlsPolicy, RpcPool, RpcRefusedError, redial
 from svcmesh.net.rpc.frames import rejection_frame
-from tests.builders import new_rpc_pool
+from tests.support.builders import new_rpc_pool
 
 
 def test_delay_starts_after_twenty_rejections_and_doubles_up_to_five_seconds() -> None:

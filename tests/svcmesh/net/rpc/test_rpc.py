@@ -26,9 +26,9 @@ from svcmesh.net.rpc import (
 )
 from svcmesh.net.rpc.connection import Connection
 from svcmesh.net.rpc.pool import QUEUED_NOTIFICATIONS_MAX, RECONNECT_DELAY_S
-from tests.builders import new_rpc_pool, new_rpc_server
-from tests.garbage import track_new_objects
-from tests.patience import until
+from tests.support.builders import new_rpc_pool, new_rpc_server
+from tests.support.garbage import track_new_objects
+from tests.support.patience import until
 from tests.svcmesh.net.rpc.wire import raw
 
 Address = tuple[str, int]

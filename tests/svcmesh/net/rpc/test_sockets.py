@@ -8,7 +8,7 @@ from typing import cast
 import pytest
 
 from svcmesh.net.rpc.sockets import SendState, is_unacknowledged, keep_alive, send_state
-from tests.kernel_features import needs_user_timeout
+from tests.support.kernel_features import needs_user_timeout
 
 
 class Socket:

@@ -13,7 +13,7 @@ from svcmesh.net.rpc import (
     RpcPool,
 )
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
-from tests.builders import new_rpc_pool, new_rpc_server
+from tests.support.builders import new_rpc_pool, new_rpc_server
 from tests.svcmesh.net.rpc.wire import raw
 
 KEY, OTHER = b"k" * 16, b"o" * 16

@@ -6,7 +6,7 @@ import pytest
 
 from svcmesh.net.rpc import RpcTimeoutError
 from svcmesh.net.rpc.watchdog import Ping
-from tests import virtual
+from tests.support import virtual
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
 from tests.svcmesh.net.rpc.wire import raw
 

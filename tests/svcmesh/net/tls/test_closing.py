@@ -11,8 +11,8 @@ from svcmesh.integrations.xds.calls import Connection as XdsConnection
 from svcmesh.net.http.server import HttpServer
 from svcmesh.net.http.settings import UnixSocketSettings
 from svcmesh.net.rpc.connection import Connection as RpcConnection
-from tests.builders import new_connection_limiter
-from tests.patience import until
+from tests.support.builders import new_connection_limiter
+from tests.support.patience import until
 from tests.svcmesh.net.http.test_connection import echo
 from tests.svcmesh.net.tls.authorities import Issuer
 

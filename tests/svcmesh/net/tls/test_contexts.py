@@ -18,7 +18,7 @@ from svcmesh.errors import ConfigError
 from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.net.rpc import Methods, RpcError, RpcPool, RpcRefusedError, RpcServer
 from svcmesh.net.tls.contexts import TlsMaterial
-from tests.builders import new_http_api, new_rpc_server
+from tests.support.builders import new_http_api, new_rpc_server
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.net.rpc.wire import raw
 from tests.svcmesh.net.tls.certificates import make_certificate

@@ -10,8 +10,8 @@ import truststore
 
 from svcmesh.net.api_connection import TlsFiles
 from svcmesh.net.tls.standard import StandardContext
-from tests.patience import DEADLINE_S
-from tests.sampling import sampled
+from tests.support.patience import DEADLINE_S
+from tests.support.sampling import sampled
 from tests.svcmesh.client.fakes import AgentThread
 from tests.svcmesh.net.tls.authorities import Issuer
 from tests.svcmesh.net.tls.test_client import accepts

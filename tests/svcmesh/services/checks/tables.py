@@ -15,7 +15,7 @@ from svcmesh.services.checks.table import (
 from svcmesh.services.definitions.checks import CheckDefinition, CheckSource, Ttl
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.probes.tcp import TcpProbe
-from tests.builders import new_check_table
+from tests.support.builders import new_check_table
 
 PASSING, WARNING, CRITICAL = HealthStatus
 

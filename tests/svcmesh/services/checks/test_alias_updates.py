@@ -15,10 +15,10 @@ from svcmesh.catalog.records import (
 from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.services.checks.alias import CatalogNodes
 from svcmesh.services.definitions.checks import Alias
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.services.checks.tables import CRITICAL, PASSING, WARNING, check
 from tests.svcmesh.services.host import PROBE_S, defined, settle
 from tests.svcmesh.services.world import ttl
-from tests.virtual import in_virtual_time
 
 
 def alias(target, node="", *, check_id="alias", owner="proxy"):

@@ -13,10 +13,10 @@ from svcmesh.services.checks.maintenance import maintenance_id
 from svcmesh.services.damage import ADVICE, CHECK_PREFIX, COPY_DELAY_S
 from svcmesh.services.local import MAINTENANCE_POLL_S
 from svcmesh.services.persistence import check_plan
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.services.checks.tables import CRITICAL, PASSING
 from tests.svcmesh.services.host import defined, now_utc, settle
 from tests.svcmesh.services.world import persisted_check_ids, service, ttl
-from tests.virtual import in_virtual_time
 
 WEB = service("web", 80)
 CHECK_ID = maintenance_id("web")

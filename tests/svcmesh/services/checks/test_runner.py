@@ -13,8 +13,8 @@ from svcmesh.services.checks.table import CheckConfig, ServiceExpired
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.probes.tcp import TcpProbe
-from tests import virtual
-from tests.builders import new_check_table
+from tests.support import virtual
+from tests.support.builders import new_check_table
 from tests.svcmesh.services.checks.tables import CRITICAL, PASSING, check, ttl_check
 
 

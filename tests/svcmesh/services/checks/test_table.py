@@ -17,8 +17,8 @@ from svcmesh.services.checks.table import (
 )
 from svcmesh.services.probes.kind import ProbeResult
 from svcmesh.services.probes.tcp import TcpProbe
-from tests.builders import new_check_table
-from tests.memory import retained_bytes
+from tests.support.builders import new_check_table
+from tests.support.memory import retained_bytes
 from tests.svcmesh.services.checks.tables import (
     CRITICAL,
     PASSING,

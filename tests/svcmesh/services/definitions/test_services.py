@@ -19,7 +19,7 @@ from svcmesh.services.definitions.services import (
     parse_service_definition,
     sidecar_of,
 )
-from tests.strategies import values
+from tests.support.strategies import values
 from tests.svcmesh.services.host import defined
 
 Json = dict[str, Any]

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from svcmesh.services.checks.runner import run_probe
 from svcmesh.services.definitions.checks import CheckDefinition
-from tests import virtual
+from tests.support import virtual
 
 TIMEOUT_S = 10.0
 CLOSE = None

@@ -21,7 +21,7 @@ from svcmesh.services.probes.lookups import Lookups
 from svcmesh.services.probes.racing import ATTEMPT_DELAY_S, ATTEMPTS_MAX, connect_first
 from svcmesh.services.probes.tcp import TcpProbe
 from svcmesh.services.probes.udp import UdpProbe
-from tests.virtual import VirtualLoop, in_virtual_time
+from tests.support.virtual import VirtualLoop, in_virtual_time
 
 FIRST, SECOND, IPV6 = "192.0.2.1", "192.0.2.2", "2001:db8::1"
 REFUSED = OSError(errno.ECONNREFUSED, "Connection refused")

@@ -13,7 +13,7 @@ from svcmesh.services.probes import docker_api
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.docker import DockerProbe
 from svcmesh.services.probes.docker_api import DEFAULT_SOCKET, default_address
-from tests.patience import until
+from tests.support.patience import until
 from tests.svcmesh.integrations.docker.fake_docker import Docker, container
 
 

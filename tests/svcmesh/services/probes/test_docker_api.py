@@ -12,7 +12,7 @@ from svcmesh.services.probes import docker_api
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.docker import DockerProbe
 from svcmesh.services.probes.docker_api import Docker, DockerError
-from tests.virtual import in_virtual_time
+from tests.support.virtual import in_virtual_time
 
 ADDRESS = "tcp://docker.test:1"
 

@@ -12,8 +12,8 @@ import pytest
 
 from svcmesh.services.probes import lookups
 from svcmesh.services.probes.lookups import Lookups
-from tests.patience import until
-from tests.virtual import in_virtual_time
+from tests.support.patience import until
+from tests.support.virtual import in_virtual_time
 
 
 class Resolver:

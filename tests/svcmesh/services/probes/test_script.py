@@ -14,7 +14,7 @@ from svcmesh.services.definitions.checks import CheckDefinition
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.script import ScriptProbe
 from tests.interop.processes import wait_until
-from tests.pipes import LivenessPipe
+from tests.support.pipes import LivenessPipe
 from tests.svcmesh.services.probes.probing import probe, run
 
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc, timeout and setsid")

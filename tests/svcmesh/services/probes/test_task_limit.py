@@ -8,9 +8,9 @@ from svcmesh.catalog.records import HealthStatus
 from svcmesh.services.probes.http import HttpProbe
 from svcmesh.services.probes.script import ScriptProbe
 from svcmesh.services.probes.tcp import TcpProbe
-from tests.patience import until
+from tests.support.patience import until
+from tests.support.task_limit import at_task_limit
 from tests.svcmesh.services.probes.probing import probe
-from tests.task_limit import at_task_limit
 
 
 @pytest.mark.parametrize("source", [TcpProbe("localhost:1"), HttpProbe("https://127.0.0.1:1/")])

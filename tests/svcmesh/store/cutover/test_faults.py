@@ -9,8 +9,8 @@ import pytest
 from svcmesh.errors import SvcmeshError
 from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.store.state.cutover_component import CONSUL_PHASES, PAUSED_PHASES, CutoverPhase
+from tests.support.virtual import run
 from tests.svcmesh.store.cutover.world import Leader, World
-from tests.virtual import run
 
 OLD = {"there": CONSUL_PHASES, "back": {CutoverPhase.SVCMESH}}
 """The phases in which the old store is authoritative, by direction."""

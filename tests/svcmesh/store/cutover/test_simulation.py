@@ -11,9 +11,9 @@ from random import Random
 import pytest
 
 from svcmesh.store.state.cutover_component import CutoverPhase
-from tests.sampling import sampled
+from tests.support.sampling import sampled
+from tests.support.virtual import run
 from tests.svcmesh.store.cutover.world import Leader, World
-from tests.virtual import run
 
 WAIT_S_MAX = 25.0
 """The latency limit for a request, allowing for an attempt that stalls in its last step."""

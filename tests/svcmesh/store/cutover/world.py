@@ -39,7 +39,7 @@ from svcmesh.store.state.cutover_component import (
     CutoverPhase,
 )
 from svcmesh.store.state.machine import StoreState
-from tests.builders import new_active_store_tracker
+from tests.support.builders import new_active_store_tracker
 
 LOCK = "lock"
 

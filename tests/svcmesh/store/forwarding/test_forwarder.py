@@ -31,7 +31,7 @@ from svcmesh.store.forwarding.rate import CallRate
 from svcmesh.store.results import NoLeaderError, RateLimitedError, StoreError
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.status import GetRaftStatus
-from tests.builders import new_forwarder, raft_status
+from tests.support.builders import new_forwarder, raft_status
 from tests.svcmesh.net.rpc.wire import on_the_wire
 
 SERVERS = [

@@ -1,7 +1,7 @@
 """A server reports the tokens whose secret IDs can be guessed."""
 
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.store.restarted import create, restarted
-from tests.virtual import in_virtual_time
 
 
 @in_virtual_time

@@ -20,9 +20,9 @@ from svcmesh.store.state.cluster_version import LATEST
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.entries import decode_forwarded_untrusted
 from svcmesh.store.state.reads import KvGet
-from tests import virtual
-from tests.builders import new_forwarder, raft_status
-from tests.sampling import sampled
+from tests.support import virtual
+from tests.support.builders import new_forwarder, raft_status
+from tests.support.sampling import sampled
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool, outcome_of
 
 SERVERS = [

@@ -16,8 +16,8 @@ from svcmesh.store.forwarding.operator_messages import TransferLeadership, Trans
 from svcmesh.store.results import ConsistencyMode, NoLeaderError, StoreError
 from svcmesh.store.server.cluster import RaftCluster
 from svcmesh.store.state.machine import StoreState
-from tests.builders import new_forwarder, new_raft_cluster, new_rpc_pool
-from tests.patience import until
+from tests.support.builders import new_forwarder, new_raft_cluster, new_rpc_pool
+from tests.support.patience import until
 from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.store.server.test_consensus import IDS, Group, group
 

@@ -20,7 +20,7 @@ from svcmesh.store.log import disk as disk_files
 from svcmesh.store.log import writer
 from svcmesh.store.log.disk import MemoryDisk, RaftDisk, frame_of
 from svcmesh.store.log.writer import RaftWriter, sleep_again_at
-from tests.patience import until
+from tests.support.patience import until
 from tests.svcmesh.store.log.test_disk import loaded
 
 

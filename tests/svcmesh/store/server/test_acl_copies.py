@@ -19,8 +19,8 @@ from svcmesh.store.state.commands import (
     RestorePart,
 )
 from svcmesh.store.state.machine import RESTORE_IDLE_MS
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.store.restarted import create, delete, narrow, restarted, state_after
-from tests.virtual import in_virtual_time
 
 KEY = KvSet("access.set", b"value", 0)
 BACKUP = b"".join(state_after([*[KEY] * 99, create("restored")]).freeze())

@@ -11,8 +11,8 @@ from svcmesh.store.log.disk import MemoryDisk
 from svcmesh.store.server.cluster import SUSPENDED
 from svcmesh.store.server.transport import PeerTransport
 from svcmesh.store.state.machine import StoreState
-from tests.builders import new_consensus, new_raft_cluster, new_rpc_pool
-from tests.patience import until
+from tests.support.builders import new_consensus, new_raft_cluster, new_rpc_pool
+from tests.support.patience import until
 
 OWN = ServerId("own")
 

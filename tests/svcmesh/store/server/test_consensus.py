@@ -32,8 +32,8 @@ from svcmesh.store.log import snapshots, writer
 from svcmesh.store.log.disk import MemoryDisk, RaftDisk
 from svcmesh.store.server import applying, proposals
 from svcmesh.store.server.consensus import Consensus, NoLeaderError
-from tests.builders import new_consensus
-from tests.patience import until
+from tests.support.builders import new_consensus
+from tests.support.patience import until
 
 IDS = [ServerId(f"s{n}") for n in range(3)]
 STEADY = RaftConfig(election_timeout_s=10.0, heartbeat_s=0.03, lease_s=7.0)

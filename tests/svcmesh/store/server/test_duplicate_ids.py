@@ -13,8 +13,8 @@ from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.duplicate_ids import ClaimNodeId, DuplicateIdDetector
 from svcmesh.store.server.transport import PeerTransport
 from svcmesh.store.state.machine import StoreState
-from tests.builders import new_consensus, new_rpc_pool
-from tests.patience import until
+from tests.support.builders import new_consensus, new_rpc_pool
+from tests.support.patience import until
 from tests.svcmesh.net.rpc.wire import handler_of
 
 OWN = ServerId("own")

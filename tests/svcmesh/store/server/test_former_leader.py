@@ -8,7 +8,7 @@ import pytest
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc import RpcClosedError
 from svcmesh.store.server.server import StoreServer
-from tests import virtual
+from tests.support import virtual
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool, outcome_of
 from tests.svcmesh.net.rpc.wire import raw
 

@@ -11,7 +11,7 @@ from svcmesh.raft.types import EntryKind, LogEntry, LogIndex, Term
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.server import proposals as module
 from svcmesh.store.server.proposals import Proposals
-from tests.patience import until
+from tests.support.patience import until
 
 samples: list[tuple[str, float]] = []
 

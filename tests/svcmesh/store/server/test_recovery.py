@@ -16,8 +16,8 @@ from svcmesh.store.results import StoreError
 from svcmesh.store.server.consensus import Consensus
 from svcmesh.store.server.peers_file import PeersFile
 from svcmesh.store.server.recovery import Recovery
-from tests.builders import new_peer_discovery
-from tests.patience import until
+from tests.support.builders import new_peer_discovery
+from tests.support.patience import until
 from tests.svcmesh.net.rpc.wire import on_the_wire
 from tests.svcmesh.store.server.test_consensus import IDS, QUICK, Group
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from svcmesh.net.rpc import OutcomeUnknownError
-from tests.patience import until
+from tests.support.patience import until
 from tests.svcmesh.store.server.test_consensus import group, propose, put
 
 

@@ -28,7 +28,7 @@ from svcmesh.catalog.replica.messages import (
 )
 from svcmesh.catalog.replica.replica import Replica
 from svcmesh.simulate.network import Link
-from tests.sampling import sampled
+from tests.support.sampling import sampled
 from tests.svcmesh.catalog.replica.convergence_checker import assert_converged, converge
 from tests.svcmesh.catalog.replica.replicas import (
     WALL_START_MS,

@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.simulate.network import Link
-from tests.sampling import sampled
+from tests.support.sampling import sampled
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
 from tests.svcmesh.catalog.replica.rows import service
 

@@ -5,7 +5,7 @@ import pytest
 from svcmesh.catalog.records import Kind
 from svcmesh.catalog.replica.changes import RecordChanged
 from svcmesh.simulate.network import Link
-from tests.sampling import sampled
+from tests.support.sampling import sampled
 from tests.svcmesh.cluster.wan.summaries.federation import LAN_S, SimulatedFederation
 
 

@@ -8,17 +8,17 @@ import pytest
 from dnsserver import DnsConfig, DnsServer
 from gossip import MemberStatus, UserEventReceived
 from svcmesh.client import AgentUnreachableError, AsyncClient, TlsFiles
-from tests.dnsserver.test_server import (
+from tests.dnsserver.fakes import decode
+from tests.dnsserver.sockets import (
     LOOPBACK,
     WEB,
     ask_udp,
-    decode,
     framed,
     read_framed,
     web_directory,
 )
 from tests.gossip.driver.pool import PATIENT, started
-from tests.patience import until
+from tests.support.patience import until
 from tests.svcmesh.client.fakes import FakeAgent
 from tests.svcmesh.client.test_transport import server_context
 

@@ -50,7 +50,7 @@ def test_wrong_argument_missing_argument_and_misused_result_are_reported(tmp_pat
     path.write_text(PROGRAM)
     checked = subprocess.run(
         [sys.executable, "-m", "mypy", "--follow-imports=silent", str(path)],
-        cwd=Path(__file__).parents[1],
+        cwd=Path(__file__).parents[2],
         capture_output=True,
         text=True,
     )

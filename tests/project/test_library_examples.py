@@ -15,11 +15,11 @@ from dnslib import RCODE, DNSRecord
 
 from gossip import Gossip, MemberStatus, MemberUpdated
 from tests.dnsserver.fakes import decode, query
-from tests.dnsserver.test_server import ask_udp
+from tests.dnsserver.sockets import ask_udp
 from tests.interop.processes import Child, killed_on_exit, wait_until
-from tests.patience import until
+from tests.support.patience import until
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "examples/libraries"
 
 each_ending = pytest.mark.parametrize(

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.missing_programs import VARIABLE
+from tests.support.missing_programs import VARIABLE
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 TESTS = """
 import pytest
 from tests.interop.processes import require_program
-from tests.kernel_features import needs
+from tests.support.kernel_features import needs
 
 @needs("a feature", lambda: False)
 def test_kernel_feature():

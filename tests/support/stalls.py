@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from svcmesh.lib.loop import time_slicing
-from tests.patience import PatientLoop, PatientSelector
+from tests.support.patience import PatientLoop, PatientSelector
 
 CLOCK_READS_PER_SLICE = 4
 """How often a long task reads the fake clock per time slice. A real clock allows hundreds."""

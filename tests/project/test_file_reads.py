@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 PACKAGES = ("cli", "dnsserver", "gossip", "svcmesh")
 PACKAGE_DATA_READERS = {
     "cli/commands/init/single_file.py": 2,

@@ -15,10 +15,10 @@ from re import _parser as parser
 
 import pytest
 
-from tests.growth import FACTOR, RATIO_MAX, TRIALS, interrupted_if_stuck
-from tests.kernel_features import needs_cpu_clock
+from tests.support.growth import FACTOR, RATIO_MAX, TRIALS, interrupted_if_stuck
+from tests.support.kernel_features import needs_cpu_clock
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 CHARS = 1000
 SUSPECT_S = 0.0003
 """A linear pattern usually takes a tenth of this for `CHARS` characters."""

@@ -1,4 +1,6 @@
-"""Runs the quick tests in several processes: `python -m tests.parallel [PYTEST_OPTIONS] [PATHS]`.
+"""Runs the quick tests in several processes.
+
+    python -m tests.support.parallel [PYTEST_OPTIONS] [PATHS]
 
 With pytest-xdist, every worker collects all tests, which for this suite costs more than a minute
 of CPU time. Here a worker claims the next test file, collects only that file, and runs it. The main
@@ -20,10 +22,10 @@ import psutil
 import pytest
 
 from svcmesh.lib.loop.gc_tuning import freezing_new_objects
-from tests.workers import worker_count
+from tests.support.workers import worker_count
 
 PACKAGES = ("cli", "dnsserver", "gossip", "svcmesh")
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PLUGIN_OPTIONS = ("--disable-plugin-autoload", "-p", "_hypothesis_pytestplugin")
 """If pytest found this plugin by itself, each process would rewrite all of Hypothesis's asserts."""
 SIMULATION = "tests/simulation/"

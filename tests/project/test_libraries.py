@@ -16,7 +16,7 @@ from dnsserver import DnsConfig, DnsConfigError, DnsServer, DnsServerError, Memo
 from gossip import Address, ConfigError, Gossip
 from tests.gossip.driver.pool import FAST
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "examples/libraries"
 ANY_PORT = Address("127.0.0.1", 0)
 

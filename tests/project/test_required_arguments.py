@@ -1,7 +1,7 @@
 """No internal constructor has a default that only tests use.
 
 Such a default often turns a safeguard off, and hides the mistake if the wiring omits the argument.
-Put the default in `tests/builders.py` instead. The public libraries are exempt.
+Put the default in `tests/support/builders.py` instead. The public libraries are exempt.
 """
 
 import ast
@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PUBLIC = ("svcmesh/client/", "svcmesh/testing", "svcmesh/simulate/")
 MAY_HAVE_DEFAULT = re.compile(r"def __init__\((?:(?!\) -> None:)[^=])*=")
 """Finds the few files that are worth parsing."""

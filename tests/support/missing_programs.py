@@ -11,7 +11,7 @@ from typing import TypeVar
 
 import pytest
 
-from tests.kernel_features import REASON_PREFIX
+from tests.support.kernel_features import REASON_PREFIX
 
 VARIABLE = "SVCMESH_REQUIRE_PROGRAMS"
 

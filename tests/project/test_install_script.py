@@ -4,7 +4,7 @@ import os
 import subprocess
 from pathlib import Path
 
-SCRIPT = Path(__file__).parent.parent / ".ci" / "install"
+SCRIPT = Path(__file__).parents[2] / ".ci" / "install"
 
 
 def install(tmp_path, apt_status):

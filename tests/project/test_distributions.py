@@ -13,13 +13,13 @@ import pytest
 from dnslib import DNSRecord
 
 from svcmesh import __version__
-from tests.environment import download_environment
 from tests.interop.processes import Child, fetch, killed_on_exit, wait_until
-from tests.networks import OWN_ADDRESS
+from tests.support.environment import download_environment
+from tests.support.networks import OWN_ADDRESS
 
 pytestmark = pytest.mark.slow
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PIP = (sys.executable, "-m", "pip")
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PASSING = """
 import pytest
 
@@ -32,7 +32,7 @@ def run_tests(directory: Path, source: str, *options) -> subprocess.CompletedPro
         (directory / f"test_{number}.py").write_text(PASSING)
     (directory / "test_3_special.py").write_text(source)
     return subprocess.run(
-        [sys.executable, "-m", "tests.parallel", "-m", "not skip", *options],
+        [sys.executable, "-m", "tests.support.parallel", "-m", "not skip", *options],
         cwd=directory,
         env=os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": ""},
         capture_output=True,
@@ -71,9 +71,9 @@ def test_worker_that_stops_early_fails_the_run(tmp_path, call):
 def test_hung_test_ends_the_run_and_is_named_like_an_earlier_failure(tmp_path):
     (tmp_path / "conftest.py").write_text("from tests.conftest import *")
     source = """
-import time, tests.failures
+import time, tests.support.failures
 def test_fails():
-    tests.failures.QUICK_LIMIT_S = 3
+    tests.support.failures.QUICK_LIMIT_S = 3
     assert False
 def test_hangs(): time.sleep(600)
 """

@@ -5,7 +5,7 @@ from pathlib import Path
 
 PROGRAM = """
 import json, os, time
-from tests.environment import download_environment, standardize_environment
+from tests.support.environment import download_environment, standardize_environment
 standardize_environment()
 standardize_environment()  # as in a worker of pytest-xdist
 print(json.dumps([dict(os.environ), download_environment(), time.localtime(0).tm_hour]))
@@ -17,7 +17,7 @@ def test_only_downloads_get_the_users_variables(tmp_path):
     kept = {"CONSUL_BINARY": "/opt/consul", "SVCMESH_SEED": "7"}
     output = subprocess.check_output(
         [sys.executable, "-c", PROGRAM],
-        cwd=Path(__file__).parents[1],
+        cwd=Path(__file__).parents[2],
         env=hidden | kept | {"TMPDIR": str(tmp_path)},
     )
     for_tests, for_downloads, hour = json.loads(output)

@@ -1,6 +1,6 @@
 import pytest
 
-from tests.workers import EXTRA_WORKERS, WORKERS_MAX, workers_for
+from tests.support.workers import EXTRA_WORKERS, WORKERS_MAX, workers_for
 
 GIB = 2**30
 V1 = "4:memory:/docker/id\n3:cpu:/docker/id\n"

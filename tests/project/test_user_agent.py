@@ -15,7 +15,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.migration.coexistence.request import ConsulRequest
 from svcmesh.net.api_connection import resolve_api_connection
 from svcmesh.services.probes.docker_api import Docker
-from tests.patience import DEADLINE_S
+from tests.support.patience import DEADLINE_S
 
 
 async def jwt_keys(address):

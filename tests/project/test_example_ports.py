@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-START = Path(__file__).parents[1] / "examples/start.py"
+START = Path(__file__).parents[2] / "examples/start.py"
 pytestmark = pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="needs IPv6")
 
 

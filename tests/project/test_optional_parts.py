@@ -9,7 +9,7 @@ from dnslib import DNSRecord
 from svcmesh.client import Client, Registration
 from svcmesh.testing import dev_agent
 
-AGENT = Path(__file__).parents[1] / "svcmesh" / "agent"
+AGENT = Path(__file__).parents[2] / "svcmesh" / "agent"
 BLOCK_IMPORTS = """
 import sys
 for name in ("client", "integrations", "migration", "simulate"):

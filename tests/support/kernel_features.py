@@ -19,7 +19,7 @@ from functools import cache
 
 import pytest
 
-from tests.networks import OWN_ADDRESS
+from tests.support.networks import OWN_ADDRESS
 
 REASON_PREFIX = "the kernel lacks "
 """`missing_programs.py` recognizes these skips by it, and makes them failures in CI."""

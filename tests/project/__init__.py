@@ -1,0 +1,1 @@
+"""Tests of the project as a whole: its manual, distributions, rules and tools."""
