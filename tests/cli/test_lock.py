@@ -5,10 +5,12 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from svcmesh.client import AsyncClient, ClientConfig
 from tests.cli.conftest import Run, StubApi
 from tests.interop.processes import wait_until
 from tests.support.jobs import CleanupJob
@@ -123,6 +125,17 @@ def test_waiting_for_a_held_lock_times_out(agent: AgentThread, run: Run) -> None
         result = run("lock", address, f"-{name}=100ms", "lk/test", "echo late")
         text = "Shutdown triggered or timeout during lock acquisition\n"
         assert (result.status, result.out, result.err) == (1, "", text)
+
+
+def test_lock_says_why_it_gives_up_on_a_silent_agent(agent, run, monkeypatch):
+    impatient = partial(AsyncClient, config=ClientConfig(timeout_s=0.5))
+    monkeypatch.setattr("cli.commands.lock.AsyncClient", impatient)
+    agent.fake.answers.clear()
+    result = run("lock", f"-http-addr={agent.fake.address}", "lk/test", "echo late")
+    assert (result.status, result.out) == (1, "")
+    assert result.err.startswith("Lock acquisition failed: ")
+    assert result.err.endswith(("no response within 0.5 s\n", "did not respond in time\n"))
+    agent.fake.sessions.clear()  # The command never learned the session's ID.
 
 
 @pytest.mark.slow
