@@ -31,7 +31,7 @@ class Program(Struct, frozen=True):
 
 
 class Pods(Struct, frozen=True):
-    """Selects running pods in the agent's own Kubernetes cluster as join targets."""
+    """Selects ready pods in the agent's own Kubernetes cluster as join targets."""
 
     namespace: str = "default"
     label_selector: str = ""
@@ -144,7 +144,8 @@ def _parse_provider(words: Sequence[str]) -> Pods | Ec2Instances:
 
             raise ConfigError(
                 f"provider={provider} is not built in: give a program that prints the servers' "
-                f"addresses, such as {suggested_join_value(provider, options)}"
+                f"addresses, such as {suggested_join_value(provider, options)}. That program needs "
+                "its own credentials, because those in this value are not passed on"
             )
 
 
@@ -184,7 +185,9 @@ def _parse_kubernetes(options: Mapping[str, str]) -> Pods:
     if unknown := options.keys() - Pods.__struct_fields__:
         raise ConfigError(
             f"provider=k8s does not support {min(unknown)}: it uses the pod's service "
-            "account, and accepts namespace, label_selector, field_selector and host_network"
+            "account, and accepts namespace, label_selector, field_selector and host_network. "
+            f"Outside a pod, use {EXEC} with a program that prints the servers' addresses, such as "
+            "kubectl"
         )
     try:
         host_network = parse_bool(options.get("host_network") or "false")

@@ -116,7 +116,7 @@ def test_kubernetes_provider_returns_ready_pods(asked: list[str]) -> None:
 
 def test_kubernetes_provider_fails_outside_a_pod(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
-    with pytest.raises(JoinError, match="this agent is not running in a Kubernetes pod"):
+    with pytest.raises(JoinError, match="not running in a Kubernetes pod: use exec="):
         found("provider=k8s")
 
 
@@ -152,7 +152,7 @@ def api(monkeypatch):
     [
         (403, [pod("10.1.0.1")], "returned 403"),
         (200, None, "Expected `array`"),
-        (200, [], "no running pod"),
+        (200, [], "no ready pod"),
         (200, [{}], "missing required field"),
         *(
             (200, [pod("10.1.0.1", port=port)], "has no port")
@@ -164,6 +164,25 @@ def test_kubernetes_response_without_a_usable_pod_is_an_error(api, status, items
     api.status, api.read.return_value = status, json.dumps({"items": items})
     with pytest.raises(JoinError, match=text):
         found("provider=k8s")
+
+
+@pytest.mark.parametrize(
+    ("body", "suffix"),
+    [
+        (
+            b'{"message": "forbidden:\\n User mesh"}',
+            ": forbidden: User mesh",
+        ),
+        (b'{"message": "%s"}' % (b"x" * 5000), ""),
+        (b'{"message": "\xff"}', ""),
+        (b"<html>", ""),
+    ],
+)
+def test_kubernetes_error_includes_the_api_servers_message(api, body, suffix):
+    api.status, api.reason, api.read.return_value = 403, "Forbidden", body
+    with pytest.raises(JoinError) as raised:
+        found("provider=k8s")
+    assert str(raised.value) == f"provider=k8s: the API server returned 403 Forbidden{suffix}"
 
 
 def test_host_network_uses_host_ports_and_optional_pod_fields_may_be_missing(api):
