@@ -3,7 +3,7 @@
 import pytest
 
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.api.why_former import former_instances
+from svcmesh.api.why_former import former_instances, former_json
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.lib.loop.steps import run_to_completion
 from tests.support.builders import new_change_log
@@ -21,3 +21,8 @@ def test_former_instance_needs_service_read(change, readable):
     rules = f'node_prefix "" {{ policy = "read" }} service "{readable}" {{ policy = "read" }}'
     shown = run_to_completion(former_instances(log, "web", ResultFilter(authorizer_of(rules))))
     assert shown == ([change] if readable == "web" else [])
+
+
+def test_only_an_observed_deregistration_is_given_as_the_only_cause():
+    assert former_json(DEREGISTERED)["Reason"] == "on request, not by a health check"
+    assert ", or its host could not be reached" in former_json(GONE_DURING_A_RESTART)["Reason"]
