@@ -1,5 +1,6 @@
 """Wraps and colors text for the terminal. In a pipe, text is neither wrapped nor colored."""
 
+import re
 import shutil
 import sys
 from typing import Final, NamedTuple
@@ -22,6 +23,14 @@ class Line(NamedTuple):
     """The columns to the left of `text`, including their padding."""
     color: str | None = None
     """The color of `margin`."""
+
+
+def split_steps(advice: str) -> list[str]:
+    """Split advice into its sentences if it has numbered steps, so that each step gets a line.
+
+    The agent sends advice as one line, because logs and older commands cannot show more.
+    """
+    return re.split(r"(?<=\.) (?=[A-Z(])", advice) if " (1) " in advice else [advice]
 
 
 def print_lines(lines: list[Line]) -> None:

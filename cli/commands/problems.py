@@ -8,7 +8,7 @@ from svcmesh.diagnostics.problems import format_clients, subject_label
 from svcmesh.lib.phrases import format_count, join_truncated
 
 from ..client import Json
-from ..terminal import Line
+from ..terminal import Line, split_steps
 from ..times import parse_timestamp
 from .preceding import SHOWN, describe_preceding, lead_time, preceding_changes
 
@@ -79,7 +79,7 @@ def _entry_lines(entry: Entry) -> Iterator[Line]:
         for name, value in first.get("About", {}).items()
         if all(problem["About"].get(name) == value for problem in entry)
     ]
-    details.append(first["Advice"])
+    details += split_steps(first["Advice"])
     yield from (Line(text, MARGIN) for text in details if text)
 
 

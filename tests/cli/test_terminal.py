@@ -2,7 +2,8 @@
 
 import pytest
 
-from cli.terminal import Line, render
+from cli.terminal import Line, render, split_steps
+from svcmesh.acl.agent_tokens import REPAIR_WITHOUT_DOWNTIME
 
 
 @pytest.mark.parametrize(
@@ -22,3 +23,21 @@ def test_only_the_margin_is_colored_and_text_cannot_add_control_codes() -> None:
     line = Line("a\x1b[2J\nb", "> ", "red")
     assert render(line, columns=None, has_color=True) == "\x1b[31m\x1b[1m> \x1b[0ma?[2J?b"
     assert render(line, columns=None, has_color=False) == "> a?[2J?b"
+
+
+@pytest.mark.parametrize(
+    ("advice", "lines"),
+    [
+        ("Start the agent. If it is gone, remove it.", None),
+        (
+            "Join again. (1) Rename a.hcl, e.g. to b. (2) Run `init`. It is then back.",
+            ["Join again.", "(1) Rename a.hcl, e.g. to b.", "(2) Run `init`.", "It is then back."],
+        ),
+    ],
+)
+def test_only_advice_with_numbered_steps_is_split_into_lines(advice, lines):
+    assert split_steps(advice) == (lines or [advice])
+
+
+def test_advice_for_a_deleted_agent_token_has_at_most_one_command_on_a_line():
+    assert max(line.count("`svcmesh ") for line in split_steps(REPAIR_WITHOUT_DOWNTIME)) == 1

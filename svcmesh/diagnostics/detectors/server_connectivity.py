@@ -6,7 +6,7 @@ Such agents advertise the reason in a gossip tag (`store/server_connectivity.py`
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from svcmesh.acl.agent_tokens import REPLACE_TOKEN
+from svcmesh.acl.agent_tokens import REPAIR_WITHOUT_SERVERS
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.diagnostics.redaction import redact_nodes
@@ -41,7 +41,7 @@ _TLS: Final = (
 )
 _ADVICE: Final = {
     **dict.fromkeys((CLOSED, SILENT), "Allow it to reach the servers' port 8300 (ports.server)."),
-    UNKNOWN_TOKEN: f"{REPLACE_TOKEN}.",
+    UNKNOWN_TOKEN: f"{REPAIR_WITHOUT_SERVERS}.",
     NOT_ISSUED: "Run `svcmesh doctor` on its host, or see its log, for the servers' reason.",
     UNRELATED_CLUSTER: "Run `svcmesh doctor` on each server, to find those that lost their data.",
     "connection-limit": f"See the servers' logs. If agents share an IP, raise {LIMIT_SETTING}.",

@@ -98,3 +98,31 @@ def test_only_server_without_its_agent_token_is_not_told_to_join_again(cluster):
         node.put("agent/token/agent", {"Token": "deleted"})
         text = node.http("GET", "agent/doctor").text
         assert ("set-agent-token agent" in text, "join again" in text) == (True, should_join)
+
+
+@pytest.mark.parametrize("name", ["c1", "s2"])
+def test_first_advice_for_a_deleted_agent_token_repairs_the_host_without_a_restart(cluster, name):
+    nodes = {node.name: node for node in cluster.start("s1 s2 s3 c1", secure=True)}
+    server, host = nodes["s1"], nodes[name]
+
+    def set_new_token():
+        identity = {"NodeName": name, "Datacenter": "dc1"}
+        token = server.put("acl/token", {"NodeIdentities": [identity]})
+        host.put("agent/token/agent", {"Token": token["SecretID"]})
+        return token
+
+    def advice():
+        return " ".join(one["Advice"] for one in host.get("agent/doctor")["Details"])
+
+    server.delete(f"acl/token/{set_new_token()['AccessorID']}")
+    cluster.wait_until(lambda: "set-agent-token" in advice(), within_s=90)
+    text = advice()
+    assert text.index("token create") < text.index("set-agent-token") < text.index("Stop the agent")
+    assert "Rename svcmesh.hcl" in text
+    assert "-server on a server" in text
+
+    set_new_token()
+    cluster.wait_until(lambda: not advice(), within_s=90)
+    host.restart()
+    cluster.advance(30)
+    assert not advice()
