@@ -222,7 +222,7 @@ async def test_server_that_bootstraps_during_a_failing_start_join_still_exits():
 )
 async def test_successful_join_is_repeated_only_while_servers_are_expected(role, members, repeats):
     agent = await LanAgent(server=role != "client", retry_join=("a",)).start()
-    agent.lan.set_coexistence(is_coexisting=role == "coexisting server")
+    agent.lan.set_coexistence(is_coexisting=role == "coexisting server", is_in_wan=False)
     agent.gossip.see(*members)
     await join(agent, JoinResult(1, ()))
     await asyncio.sleep(FORMING_S)
