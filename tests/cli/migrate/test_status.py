@@ -129,6 +129,13 @@ def test_consul_quorum_loss_prints_advice(
     assert advice is None or result.out.endswith(f"{advice}\n")
 
 
+def test_advice_names_both_causes_if_neither_a_consul_server_nor_a_cutover_is_known(run, api):
+    api.answer("/v1/agent/members", SERVERS)
+    advice = run("migrate", "status").out.splitlines()[-1]
+    assert "If the store was never cut over, start the Consul servers" in advice
+    assert "rebuilt after the cutover, leave Consul stopped: remove the `consul` block" in advice
+
+
 def test_too_few_servers_warning_mentions_the_consul_servers(run: Run, api: StubApi) -> None:
     single = SERVERS[0] | {"Tags": {**COEXISTENCE_TAGS, "id": "h1", "expect": "1"}}
     api.answer("/v1/agent/members", [CONSUL_SERVER, single])
