@@ -2,11 +2,13 @@
 
 import time
 from collections.abc import Sequence
+from contextlib import nullcontext
 from typing import Final
 
 from ...client import CLIENT, Client, Json, NotFoundError
 from ...errors import ApiError, CommandError, FlagError
 from ...flags import command, flag
+from ...interruptions import may_still_complete
 from ...output import echo
 
 PATH: Final = "/v1/agent/store-move"
@@ -62,7 +64,12 @@ def store(
     query += [(name, "") for name, is_on in (("dry-run", dry_run), ("yes", yes)) if is_on]
     if force:
         query.append(("undo", ""))
-    _print_progress(client, _begin(client, BACK_PATH if back or force else PATH, query))
+    warning = (
+        f"A store {'rollback' if back else 'cutover'} that has begun continues without this "
+        "command. To follow it, run `svcmesh migrate status`"
+    )
+    with nullcontext() if dry_run else may_still_complete(warning):
+        _print_progress(client, _begin(client, BACK_PATH if back or force else PATH, query))
     return 0
 
 

@@ -1,5 +1,6 @@
 import pytest
 
+from cli.client import Client
 from tests.cli.conftest import Run, StubApi
 
 
@@ -44,3 +45,22 @@ def test_progress_is_printed_until_the_cutover_fails(run: Run, api: StubApi) -> 
         "/v1/agent/store-move?skip=auth-methods",
         "/v1/agent/store-move/m?seen=1",
     ]
+
+
+@pytest.mark.parametrize(
+    ("flags", "operation"),
+    [([], "cutover"), (["-force"], "cutover"), (["-back"], "rollback"), (["-dry-run"], None)],
+)
+def test_ctrl_c_says_that_the_operation_continues(run, api, monkeypatch, flags, operation):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    for path in ("store-move", "store-return"):
+        api.answer(f"/v1/agent/{path}", {"ID": "m", "Lines": [], "Over": False, "Failure": ""})
+    monkeypatch.setattr(Client, "get", interrupt)
+    result = run("migrate", "store", *flags)
+    warning = (
+        f"A store {operation} that has begun continues without this command. To follow it, run "
+        "`svcmesh migrate status`"
+    )
+    assert (result.status, result.err.strip()) == (130, warning if operation else "")
