@@ -61,8 +61,9 @@ def _entry_lines(entry: Entry) -> Iterator[Line]:
     first = entry[0]
     severity = first["Severity"]
     margin = f"{severity.upper():<{SEVERITY_COLUMNS}}{_start(entry)}".ljust(len(MARGIN))
-    yield Line(_headline(entry), margin, _COLORS.get(severity))
-    details = [*_causes(entry)]
+    headline, *steps = split_steps(_headline(entry))
+    yield Line(headline, margin, _COLORS.get(severity))
+    details = [*steps, *_causes(entry)]
     if len(entry) > 1:
         details.append(join_truncated(sorted(problem["Name"] for problem in entry), NAMES_SHOWN))
     services = sorted({name for problem in entry for name in problem.get("Services", ())})
