@@ -143,9 +143,9 @@ def _parse_provider(words: Sequence[str]) -> Pods | Ec2Instances:
             from svcmesh.config.cloud_commands import suggested_join_value
 
             raise ConfigError(
-                f"provider={provider} is not built in: give a program that prints the servers' "
-                f"addresses, such as {suggested_join_value(provider, options)}. That program needs "
-                "its own credentials, because those in this value are not passed on"
+                f"provider={provider} is not built in: give a program that has its own credentials "
+                "and prints the servers' addresses, such as "
+                f"{suggested_join_value(provider, options)}"
             )
 
 
