@@ -9,7 +9,7 @@ from svcmesh.services import last_states
 from svcmesh.services.last_states import RESTART_S, SAVE_PAUSE_S
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.services.checks.tables import CRITICAL, PASSING, WARNING, check, ttl_check
-from tests.svcmesh.services.host import PROBE_S, Host, settle
+from tests.svcmesh.services.host import PROBE_S, Host, defined, settle
 from tests.svcmesh.services.world import ttl
 
 HOURLY = check(interval_s=3600.0)
@@ -40,6 +40,32 @@ async def test_probe_result_is_restored_only_if_it_may_still_hold(
     host.boot_id = boot_ids[1]
     host.start()
     assert host.statuses == {"c": status}
+
+
+@pytest.mark.parametrize("end", [Host.stop, Host.crash])
+@pytest.mark.parametrize("is_disk_full", [False, True])
+@pytest.mark.parametrize(
+    ("check_id", "boot_id", "status"),
+    [
+        ("container:web", "first boot", PASSING),
+        ("container:web", "second boot", CRITICAL),
+        ("service:web", "second boot", PASSING),
+        ("container:heartbeat", "second boot", PASSING),
+    ],
+)
+@in_virtual_time
+async def test_reboot_discards_a_containers_health_but_not_an_applications_heartbeat(
+    host, end, is_disk_full, check_id, boot_id, status
+):
+    await host.start().register_service(defined("web", Check={"CheckID": check_id, "TTL": "1h"}))
+    await host.local.report(check_id, PASSING, "")
+    host.disk.is_full = is_disk_full
+    for _ in range(2):
+        await end(host)
+        host.boot_id = boot_id
+        host.start()
+        await settle()
+        assert host.statuses == {check_id: status}
 
 
 @pytest.mark.parametrize("boot_id", ["a", ""])
