@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from gossip.driver import loop_monitor
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.integrations.docker import follower
 from svcmesh.integrations.docker.follower import ContainerFollower
@@ -13,7 +14,9 @@ from svcmesh.integrations.docker.ports import Placement
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.integrations.docker.fake_docker import container
 from tests.svcmesh.services.host import Host
+from tests.svcmesh.services.world import Published, local_state
 
+DAY_S = 86400
 DB = "host1:db:6379"
 CHECK = f"container:{DB}"
 HEALTHY = ("passing", "healthy, started at 2026-01-01T00:00:00.123Z")
@@ -68,16 +71,27 @@ def engine(monkeypatch):
     return engine
 
 
+@pytest.fixture
+def slow_timers(monkeypatch):
+    """Lengthen the periodic timers, so that a year passes quickly."""
+    monkeypatch.setattr(loop_monitor, "TICK_S", 10 * DAY_S)
+    monkeypatch.setattr(follower, "SCAN_INTERVAL_S", 10 * DAY_S)
+
+
 @asynccontextmanager
 async def agent(host):
-    subject = ContainerFollower(Engine.socket, host.start(), Placement("host1", "10.0.0.5"), None)
+    # After 194 days, a float cannot resolve asyncio's default of 1 ns, and no timer would fire.
+    asyncio.get_running_loop()._clock_resolution = 1e-6
+    host.local = local_state(host.disk, Published())
+    host.local.load(host.saved, ())
+    subject = ContainerFollower(Engine.socket, host.local, Placement("host1", "10.0.0.5"), None)
     await subject.start()
     await asyncio.sleep(5)
     try:
         yield
     finally:
         await subject.close()
-        await host.stop()
+        await host.local.close()
 
 
 def result(host):
@@ -144,3 +158,43 @@ async def test_restarted_container_is_followed_with_a_full_disk(host, engine):
         for health in ("healthy", "starting"):
             await engine.restart(health)
             assert result(host) == ("passing", "healthy, started at 2026-01-02T00:00:00.000Z")
+
+
+@pytest.mark.parametrize("health", ["healthy", "starting"])
+@pytest.mark.usefixtures("slow_timers")
+@in_virtual_time
+async def test_unchanged_container_is_renewed_every_half_year(host, engine, health):
+    async with agent(host):
+        await engine.restart(health)
+        renewed_on_days = set()
+        for _ in range(80):
+            await asyncio.sleep(10 * DAY_S)
+            assert result(host) == HEALTHY
+            renewed_on_days.add(host.local.running.table[CHECK].checked_at // DAY_S)
+        assert renewed_on_days == {0, 182, 365, 547, 730}
+
+
+@pytest.mark.usefixtures("slow_timers")
+@in_virtual_time
+async def test_agent_restart_renews_a_ttl_that_is_about_to_expire(host, engine):
+    for down_days in (1, 363):
+        async with agent(host):
+            assert result(host) == HEALTHY
+        await asyncio.sleep(down_days * DAY_S)
+    async with agent(host):
+        await asyncio.sleep(2 * DAY_S)
+        assert result(host) == HEALTHY
+
+
+@pytest.mark.parametrize(
+    ("is_running", "expected"), [(True, HEALTHY), (False, ("critical", "stopped"))]
+)
+@in_virtual_time
+async def test_scan_of_an_unchanged_container_writes_nothing(host, engine, is_running, expected):
+    async with agent(host):
+        await host.local.set_maintenance(DB, "keeps the service while its container is stopped")
+        await engine.restart("healthy", Running=is_running)
+        await asyncio.sleep(follower.SCAN_INTERVAL_S)
+        writes = host.disk.writes
+        await asyncio.sleep(3 * follower.SCAN_INTERVAL_S)
+        assert (result(host), host.disk.writes) == (expected, writes)
