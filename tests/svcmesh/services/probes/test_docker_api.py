@@ -28,6 +28,17 @@ class Response(nullcontext):
             yield chunk
 
 
+class FrozenBeforeHeaders(Response):
+    async def __aenter__(self):
+        await asyncio.Event().wait()
+
+
+class FrozenInBody(Response):
+    async def iter_any(self):
+        yield b"{"
+        await asyncio.Event().wait()
+
+
 class Session:
     """Returns or raises each of `responses` in turn."""
 
@@ -88,6 +99,23 @@ async def test_other_server_gets_no_request(session, version):
     session.responses = [Response(version=version)]
     with pytest.raises(DockerError, match="does not serve the Docker API"):
         await Docker(ADDRESS).get("/info")
+
+
+@pytest.mark.parametrize(
+    "responses",
+    [
+        [aiohttp.ConnectionTimeoutError("Connection timeout to host")],
+        [FrozenBeforeHeaders()],
+        [Response(version="1.44"), FrozenInBody()],
+    ],
+)
+@in_virtual_time
+async def test_check_says_that_a_frozen_engine_does_not_respond(session, responses):
+    session.responses = [*responses]
+    check = CheckDefinition("c", "c", DockerProbe("db", ("ping",)), timeout_s=30)
+    result = await run_probe(check, Dialer(docker_socket=ADDRESS), output_bytes_max=100)
+    assert result.status == "critical"
+    assert result.output == f"container db: {ADDRESS} does not respond"
 
 
 async def test_response_size_is_limited(session, monkeypatch):
