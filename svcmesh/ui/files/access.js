@@ -87,11 +87,11 @@ export function view(context, { all }) {
 }
 
 /** Render a failed request, which usually means that the token lacks permission. */
-export function errorView(context, error) {
+export function errorView(context, error, consequences) {
   return [
     heading("Access"),
     tabs(context),
-    failure(error),
+    failure(error, ...consequences),
     entry(context),
     tabTokenForm(),
     !token.get() && bootstrapPrompt(context),
