@@ -20,19 +20,19 @@ export function download(name, content) {
   setTimeout(() => URL.revokeObjectURL(link.href), 60000);
 }
 
-/** Return all keys under a prefix in the `kv export` format. */
+/** Return the keys under a prefix in the `kv export` format, and whether ACLs have omitted any. */
 export async function exported({ params, isReadOnly }, prefix) {
-  const found = await read({ ...params, stale: isReadOnly }, prefix);
-  return found.map((one) => ({ key: one.Key, flags: one.Flags, value: one.Value ?? "" }));
+  const { value: found, isFiltered } = await read({ ...params, stale: isReadOnly }, prefix);
+  const entries = found.map((one) => ({ key: one.Key, flags: one.Flags, value: one.Value ?? "" }));
+  return { entries, isFiltered };
 }
 
-async function read(params, prefix) {
+function read(params, prefix) {
   const emptyIfMissing = (error) => {
     if (error.status !== 404) throw error;
     return { value: [] };
   };
-  return (await get(path`/v1/kv/${prefix}`, { ...params, recurse: true, exact: true }).catch(emptyIfMissing))
-    .value;
+  return get(path`/v1/kv/${prefix}`, { ...params, recurse: true, exact: true }).catch(emptyIfMissing);
 }
 
 /** Write exported keys in batches. With `isNew`, skip existing keys. Return the skipped entries. */
