@@ -1,7 +1,7 @@
 // The ACL pages: lists of tokens, policies, roles, auth methods and binding rules, and forms that set
 // this tab's token and the agent's tokens.
 
-import { get, path, put, token } from "./api.js";
+import { get, inquire, path, put, token } from "./api.js";
 import { act } from "./actions.js";
 import { displayName as tokenName, entry } from "./login.js";
 import { h } from "./dom.js";
@@ -199,7 +199,7 @@ const RESOURCES = [
 
 /** Return whether the token with this secret ID has the permission `{Resource, Access, Segment}`. */
 export async function isAllowed({ params }, secret, permission) {
-  const [answer] = await put("/v1/internal/acl/authorize", params, [permission], "POST", secret);
+  const [answer] = await inquire("/v1/internal/acl/authorize", params, [permission], secret);
   return answer.Allow;
 }
 

@@ -1,6 +1,6 @@
 // Labels for the token that made a change, and for the node that holds a lock.
 
-import { get, path, put, token } from "./api.js";
+import { get, inquire, path } from "./api.js";
 import { displayName } from "./login.js";
 import { at } from "./parts.js";
 
@@ -13,7 +13,7 @@ async function load({ params, redraw }) {
   try {
     // Check the permission first, because a denied request would be recorded against the token.
     const permission = { Resource: "acl", Access: "read" };
-    const [answer] = await put("/v1/internal/acl/authorize", {}, [permission], "POST", token.get());
+    const [answer] = await inquire("/v1/internal/acl/authorize", {}, [permission]);
     if (!answer.Allow) return;
     const { value } = await get("/v1/acl/tokens", params);
     names = new Map(value.map((one) => [one.AccessorID, displayName(one)]));
