@@ -16,9 +16,11 @@ from urllib.parse import urlsplit
 from tests.interop.processes import PATIENCE_S, require_program
 
 KEYS = {
-    "Tab": 9, "Enter": 13, "Escape": 27, "PageDown": 34, "Home": 36,
+    "Backspace": 8, "Tab": 9, "Enter": 13, "Escape": 27, "PageDown": 34, "End": 35, "Home": 36,
     "ArrowLeft": 37, "ArrowUp": 38, "ArrowRight": 39, "ArrowDown": 40,
 }  # fmt: skip
+CONTROL = 2
+"""The bit of the Ctrl key in the modifiers of a key event."""
 
 
 class BrowserError(AssertionError):
@@ -54,7 +56,8 @@ class Browser:
         self._responses: dict[int, dict[str, Any]] = {}
         self.pages: dict[str, Page] = {}
 
-    def open(self, url: str) -> "Page":
+    def open(self, url: str, script: str = "") -> "Page":
+        """Open `url` in a new tab. `script` runs in each of its documents, before their own."""
         target = self.call("Target.createTarget", url="about:blank")["targetId"]
         session = self.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         page = self.pages[session] = Page(self, session, target, url)
@@ -62,6 +65,8 @@ class Browser:
             page.call(f"{domain}.enable")
         page.resize(1440)
         page.prefer(is_dark=False)
+        if script:
+            page.call("Page.addScriptToEvaluateOnNewDocument", source=script)
         page.go(url)
         return page
 
@@ -186,10 +191,10 @@ class Page:
                 raise
             return ""
 
-    def wait_for(self, *texts: str) -> str:
-        """Wait until the page contains all of `texts`, and return the page's text."""
+    def wait_for(self, *texts: str, selector: str = "main") -> str:
+        """Wait until an element contains all of `texts`, and return the element's text."""
         deadline_at = time.monotonic() + PATIENCE_S
-        while any(text not in (found := self.text()) for text in texts):
+        while any(text not in (found := self.text(selector)) for text in texts):
             if time.monotonic() > deadline_at:
                 raise BrowserError(f"{texts} not within {PATIENCE_S} s in:\n{found}")
             time.sleep(0.02)
@@ -214,13 +219,26 @@ class Page:
         """Type into the focused element."""
         self.call("Input.insertText", text=text)
 
-    def press(self, key: str) -> None:
+    def fill(self, selector: str, text: str) -> None:
+        """Replace the content of a field by typing."""
+        self.run(f"document.querySelector({json.dumps(selector)}).select()")
+        self.type(text)
+
+    def press(self, key: str, *, with_control: bool = False) -> None:
         code = KEYS.get(key, ord(key[0].upper()))
         given = {"key": key, "windowsVirtualKeyCode": code, "code": key}
-        if len(key) == 1 or key == "Enter":
+        if with_control:
+            given["modifiers"] = CONTROL
+        elif len(key) == 1 or key == "Enter":
             given["text"] = "\r" if key == "Enter" else key
         self.call("Input.dispatchKeyEvent", type="keyDown", **given)
         self.call("Input.dispatchKeyEvent", type="keyUp", key=key, code=key)
+
+    def set_hidden(self, is_hidden: bool) -> None:
+        """Tell the page that its tab is hidden or visible. Headless tabs are always visible."""
+        hidden = json.dumps({"value": is_hidden, "configurable": True})
+        self.run(f"void Object.defineProperty(document, 'hidden', {hidden})")
+        self.run("document.dispatchEvent(new Event('visibilitychange'))")
 
     def screenshot(self, path: Path) -> None:
         """Save the whole page as PNG or WebP, for the manual or for debugging a test."""
