@@ -88,7 +88,7 @@ class Announcer:
 
     def _queue(self, about: MemberName, *messages: Alive | Suspect, now: float) -> None:
         topology = self._context.topology
-        # These dependents get the messages from the hubs (`hubs/forwarding.py`).
+        # These dependents get the messages from the hubs (`swim/hubs/forwarding.py`).
         served = set(filter(topology.is_bridged, topology.dependents))
         count = self._context.table.present - len(served)
         if topology.is_hub and served and not self._hub_budget.try_acquire(count, now=now):

@@ -6,7 +6,7 @@ interval. With the default `probe_timeout_s`, a probe that gets no ack continues
      50 ms   open a TCP connection; also probe the next successor, whose own monitor may be dead
      70 ms   if the TCP handshake got no response, open a second connection, and start to retry:
              ping eight times, 50 ms apart, both directly and through relays
-    170 ms   also ping through the hubs, if the pool has any (`hubs/`)
+    170 ms   also ping through the hubs, if the pool has any (`swim/hubs/`)
     420 ms   if that handshake got no response either, warn the host (`announcer.py`)
     470 ms   if a relay has sent a nack, ping a last time
 

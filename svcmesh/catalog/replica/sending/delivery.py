@@ -1,8 +1,8 @@
 """Chooses the agents that receive a catalog change. No I/O.
 
 `relay.py` implements the broadcast tree, `hub_relay.py` a server's forwarding past firewalls, and
-`newcomers.py` the first contact with a new peer. Delivery is best effort: `repair/gaps.py` and
-`repair/anti_entropy.py` repair what is lost.
+`newcomers.py` the first contact with a new peer. Delivery is best effort: `replica/repair/`
+fetches what is lost.
 """
 
 from collections.abc import Callable, Sequence

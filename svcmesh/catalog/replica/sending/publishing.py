@@ -1,7 +1,7 @@
 """Local catalog writes: numbering, storing and rate-limited broadcasting.
 
-`budget/` decides when the writes are broadcast. `long_outputs.py` and `external/short_copies.py`
-keep a check's status from waiting for its long output.
+`replica/budget/` decides when the writes are broadcast. `long_outputs.py` and
+`replica/external/short_copies.py` keep a check's status from waiting for its long output.
 """
 
 from collections.abc import Iterable, Sequence
