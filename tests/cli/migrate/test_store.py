@@ -48,15 +48,19 @@ def test_progress_is_printed_until_the_cutover_fails(run: Run, api: StubApi) -> 
 
 
 @pytest.mark.parametrize(
-    ("flags", "operation"),
-    [([], "cutover"), (["-force"], "cutover"), (["-back"], "rollback"), (["-dry-run"], None)],
+    ("flags", "path", "operation"),
+    [
+        ([], "store-move", "cutover"),
+        (["-force"], "store-return", "cutover"),
+        (["-back"], "store-return", "rollback"),
+        (["-dry-run"], "store-move", None),
+    ],
 )
-def test_ctrl_c_says_that_the_operation_continues(run, api, monkeypatch, flags, operation):
+def test_ctrl_c_says_that_the_operation_continues(run, api, monkeypatch, flags, path, operation):
     def interrupt(*_):
         raise KeyboardInterrupt
 
-    for path in ("store-move", "store-return"):
-        api.answer(f"/v1/agent/{path}", {"ID": "m", "Lines": [], "Over": False, "Failure": ""})
+    api.answer(f"/v1/agent/{path}", {"ID": "m", "Lines": [], "Over": False, "Failure": ""})
     monkeypatch.setattr(Client, "get", interrupt)
     result = run("migrate", "store", *flags)
     warning = (
