@@ -1,4 +1,4 @@
-"""Which agents systemd would start if the host booted during or after `svcmesh migrate host`."""
+"""The agents that systemd would start at a boot during or after `svcmesh migrate host`."""
 
 import os
 from pathlib import Path
