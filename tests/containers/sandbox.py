@@ -4,7 +4,9 @@ import json
 import os
 import subprocess
 import sys
+import threading
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -63,3 +65,24 @@ def resolve(service, server="127.0.0.1", port=8600):
     """Return the addresses that DNS has for a service."""
     response = DNSRecord.question(f"{service}.service.consul").send(server, port, timeout=5)
     return {str(record.rdata) for record in DNSRecord.parse(response).rr}
+
+
+@contextmanager
+def always_in_dns(*services):
+    """Look up the services continuously during the block, and fail if any answer is empty."""
+    is_done = threading.Event()
+
+    def watch():
+        while True:
+            for service in services:
+                assert resolve(service), f"{service} has left DNS"
+            if is_done.wait(0.02):
+                return
+
+    with ThreadPoolExecutor() as pool:
+        watching = pool.submit(watch)
+        try:
+            yield
+        finally:
+            is_done.set()
+        watching.result()

@@ -1,8 +1,11 @@
 """An agent on the host registers the containers of a real Docker engine."""
 
+import os
+import signal
+
 import pytest
 
-from tests.containers.sandbox import HOST_IP, SVCMESH, api, resolve, run
+from tests.containers.sandbox import HOST_IP, SVCMESH, always_in_dns, api, resolve, run
 from tests.interop.processes import fetch, wait_until
 from tests.interop.releases import ROOT
 
@@ -51,12 +54,38 @@ def test_container_that_stops_with_docker_leaves_dns_and_returns_with_it(docker)
     wait_until_web_answers()
 
 
-def test_container_that_survives_docker_stays_in_dns(sandbox, docker):
+@pytest.fixture
+def live_restore(docker):
     docker.stop()
     docker.start("--live-restore")
-    try:
-        docker.run("web", *WEB, "web")
-        wait_until_web_answers()
+    yield
+    docker.remove_containers()  # Otherwise, the next start would wait to stop them.
+    docker.stop()
+    docker.start()
+
+
+@pytest.mark.usefixtures("live_restore")
+def test_container_that_survives_docker_stays_in_dns_unless_it_has_restarted(sandbox, docker):
+    # While /hold exists, no probe passes, and the failures never add up to "unhealthy".
+    probe = ("--health-cmd=test ! -e /hold", "--health-interval=1s", "--health-retries=9999")
+    docker.run("plain", "--publish=80", "-lSERVICE_NAME=plain", "web")
+    for name in ("healthy", "restarted"):
+        labels = (f"-lSERVICE_NAME={name}", f"-lSERVICE_ID={name}")
+        docker.run(name, "--publish=80", "--restart=always", *labels, *probe, "web")
+    wait_until(lambda: all(map(resolve, ("plain", "healthy", "restarted"))), what="the services")
+    for name in ("healthy", "restarted"):
+        docker("exec", name, "touch", "/hold")
+    pid = int(docker("inspect", "--format={{.State.Pid}}", "restarted"))
+
+    def health(name):
+        return docker("inspect", "--format={{.State.Health.Status}}", name)
+
+    def wait_until_agent_is_in_sync(marker):
+        """Wait for a new container's service. The agent handles earlier changes before it."""
+        docker.run(marker, "--publish=80", f"-lSERVICE_NAME={marker}", "web")
+        wait_until(lambda: resolve(marker), what="a new container's service")
+
+    with always_in_dns("plain", "healthy"):
         outage_count = sandbox.log("agent").count("until Docker is back")
         docker.stop()
         wait_until(
@@ -64,10 +93,21 @@ def test_container_that_survives_docker_stays_in_dns(sandbox, docker):
             what="the warning",
         )
         assert "container services are not updated" in run(*SVCMESH, "doctor", check=False)
-        assert resolve("web") == {HOST_IP}
-    finally:
-        docker.stop()
-        docker.start()
+        os.kill(pid, signal.SIGKILL)
+
+        docker.start("--live-restore")
+        wait_until(
+            lambda: api("agent/checks").get("container:restarted", {}).get("Output") == "starting",
+            what="the restarted container's new status",
+        )
+        wait_until_agent_is_in_sync("first")
+        assert health("healthy") == health("restarted") == "starting"
+        assert not resolve("restarted")
+
+        for name in ("healthy", "restarted"):
+            docker("exec", name, "rm", "/hold")
+        wait_until(lambda: resolve("restarted") and health("healthy") == "healthy", what="probes")
+        wait_until_agent_is_in_sync("second")
 
 
 def test_port_is_followed_when_the_container_joins_another_network(docker):
