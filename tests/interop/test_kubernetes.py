@@ -204,6 +204,14 @@ class Pod:
         command = [*self._command(agent, address, ""), *flags]
         return Child(command, self._volume.with_suffix(".log"))
 
+    def outdate_saved_addresses(self) -> None:
+        """Leave the volume without a working address, as if all other agents had moved."""
+        (self._volume / "agent/serf/peers.json").unlink()
+        settings = self._volume / "config/svcmesh.hcl"
+        text = settings.read_text()
+        assert SERVER in text
+        settings.write_text(text.replace(SERVER, "127.0.0.9"))
+
     def _command(self, container: dict[str, Any], address: str, join_token: str) -> list[str]:
         sources = {"metadata.name": self.name, "status.podIP": address, "token": join_token}
         variables = self._settings | {
@@ -281,7 +289,9 @@ def test_manifest_and_manual_work_with_a_cluster_from_init(kubernetes, tmp_path)
         assert listening == {("127.0.0.1", 8510), ("127.0.0.3", 8301), ("127.0.0.3", 8600)}
 
         # Pods return with new addresses, after a stop or a crash, and the Secret is gone.
+        # The first one can join only through the current value of SERVER.
         first.terminate()
+        pods[0].outdate_saved_addresses()
         first = start(pods[0], "127.0.0.5")
         second.kill()
         second = start(pods[1], "127.0.0.6")
