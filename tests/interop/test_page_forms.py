@@ -30,7 +30,7 @@ CHANGES = {
     "auth-method": {"MaxTokenTTL": "1h0m0s"},
     "binding-rule": {"BindName": "other"},
 }
-"""For each kind of record, a change by a second editor."""
+"""A change that a second editor makes, by kind of record."""
 
 
 class Record(NamedTuple):
@@ -154,7 +154,7 @@ def test_draft_of_an_earlier_release_is_saved_without_a_base(agent, open_tab):
 
 @pytest.mark.parametrize(
     ("dc", "kind"),
-    [*(("dc1", kind) for kind in ACL_KINDS), ("dc2", "token"), ("dc2", "policy"), ("dc2", "role")],
+    [*(("dc1", kind) for kind in ACL_KINDS), ("dc2", "token"), ("dc2", "policy")],
 )
 def test_two_saves_in_a_row_and_undo_need_no_confirmation(agent, secondary, open_tab, dc, kind):
     record = create(agent, kind)

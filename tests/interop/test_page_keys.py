@@ -71,7 +71,7 @@ def test_typing_keeps_crlf_the_cursor_and_undo(edit):
     assert editor.save() == b"a\r\nb" + CRLF
 
 
-def test_value_that_is_cleared_and_typed_anew_keeps_crlf(edit):
+def test_value_that_is_cleared_and_retyped_keeps_crlf(edit):
     editor = edit(CRLF)
     editor.page.press("a", with_control=True)
     editor.page.press("Backspace")

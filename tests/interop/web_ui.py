@@ -20,7 +20,7 @@ ADJUSTABLE_CLOCK = """(() => {
     const { setTimeout: set, clearTimeout: clear } = window;
     const timers = new Map();
     window.setTimeout = (run, ms) => {
-        const id = set(() => timers.delete(id) && run(), ms);
+        const id = set(() => timers.delete(id) && run(), window.isClockStopped ? 1e9 : ms);
         timers.set(id, { run, dueAt: performance.now() + ms });
         return id;
     };
@@ -151,6 +151,11 @@ def open_tab(browser, agent, proxy):
 def advance_clock(page, seconds):
     """Run the page's timeouts that are due within `seconds`."""
     page.run(f"advanceClock({seconds * 1000})")
+
+
+def stop_clock(page):
+    """Let the page's new timeouts run only through `advance_clock`."""
+    page.run("window.isClockStopped = true")
 
 
 def wait_for_request(page, part):
