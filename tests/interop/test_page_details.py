@@ -70,6 +70,37 @@ def test_rows_with_the_same_key_survive_a_redraw(page):
     assert with_module(page, "dom", code) == ["ab", "ab"]
 
 
+@pytest.mark.parametrize(
+    ("advice", "html"),
+    [
+        ("Wait. Or run `join`.", "Wait. Or run <code>join</code>."),
+        ("Join. (1) Stop. (2) Run `init`.", "Join.<br>(1) Stop.<br>(2) Run <code>init</code>."),
+    ],
+)
+def test_only_advice_with_numbered_steps_has_a_line_for_each(page, advice, html):
+    code = f"""return import("/ui/assets/dom.js").then(({{ draw }}) => {{
+        const paragraph = document.createElement("p");
+        draw(paragraph, module.adviceLines({json.dumps(advice)}));
+        return paragraph.innerHTML;
+    }});"""
+    assert with_module(page, "now", code) == html
+
+
+def test_history_names_both_causes_of_a_service_that_was_missing_after_a_start(agent, page):
+    agent.register(Name="billing", Port=80)
+    agent.http("/v1/agent/service/deregister/billing", method="PUT")
+    page.go(f"{UI}/now/changes?about=registrations")
+    page.wait_for("deregistered")
+    assert "could not be reached" not in page.text()
+
+    page.run("""const parse = JSON.parse;
+        JSON.parse = (text, ...rest) =>
+            parse(text.replaceAll(/"WhileAway": ?false/g, '"WhileAway":true'), ...rest);""")
+    agent.register(Name="billing2", Port=80)
+    page.wait_for("deregistered while this agent was down, or could not be reached")
+    assert page.text().count("could not be reached") == page.text().count("deregistered")
+
+
 def type_into(page, label, text):
     """Append `text` to a field one character at a time, as a keyboard does."""
     page.run(
