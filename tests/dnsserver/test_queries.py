@@ -15,7 +15,7 @@ from dnsserver import (
     ServiceAnswer,
     ServicePool,
 )
-from dnsserver.responder import LookUp
+from dnsserver.pending import LookUp
 from tests.dnsserver.fakes import NOW_UTC, Client, FakeDirectory, decode, opt_record, query, soa
 
 SUBNET = b"\0\x08\0\x08\0\x01\x20\x00\x0a\x01\x00\x02"

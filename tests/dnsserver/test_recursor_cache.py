@@ -13,10 +13,11 @@ from dnsserver import responder as responder_module
 from dnsserver.config import DnsConfig, RecursorConfig
 from dnsserver.counters import DnsCounters
 from dnsserver.instances import CacheValidity
+from dnsserver.pending import CachedRecursors, Resolution
 from dnsserver.query import decode_query_untrusted
 from dnsserver.recursor_cache import RecursorCache, cache_key
 from dnsserver.recursor_reply import read_reply_untrusted
-from dnsserver.responder import CachedRecursors, Resolution, Responder
+from dnsserver.responder import Responder
 from tests.dnsserver.fakes import FakeDirectory, Seen, decode, opt_record, query
 from tests.dnsserver.sockets import ask_udp, framed, read_framed
 from tests.dnsserver.test_recursion import EXAMPLE, Recursor, negative, run

@@ -10,8 +10,8 @@ import pytest
 
 from dnsserver import RecursorConfig, recursion
 from dnsserver.message import SizeLimit
+from dnsserver.pending import Forward
 from dnsserver.query import decode_query_untrusted
-from dnsserver.responder import Forward
 from tests.dnsserver.fakes import decode, query
 from tests.dnsserver.sockets import framed
 from tests.dnsserver.test_recursion import EXAMPLE, Respond, rcode, records, silent

@@ -15,7 +15,7 @@ from dnsserver import (
     ServiceAnswer,
     ServicePool,
 )
-from dnsserver.responder import LookUp
+from dnsserver.pending import LookUp
 from tests.dnsserver.fakes import NOW_UTC, Client, FakeDirectory, Seen, decode, query, soa
 
 NODE = NodeAnswer("s2", "127.0.2.1", {"a": "b"})
