@@ -107,7 +107,7 @@ def test_first_advice_for_a_deleted_agent_token_repairs_the_host_without_a_resta
 
     def set_new_token():
         identity = {"NodeName": name, "Datacenter": "dc1"}
-        token = server.put("acl/token", {"NodeIdentities": [identity]})
+        token = server.put("acl/token", {"NodeIdentities": [identity], "Local": True})
         host.put("agent/token/agent", {"Token": token["SecretID"]})
         return token
 
@@ -118,8 +118,8 @@ def test_first_advice_for_a_deleted_agent_token_repairs_the_host_without_a_resta
     cluster.wait_until(lambda: "set-agent-token" in advice(), within_s=90)
     text = advice()
     assert text.index("token create") < text.index("set-agent-token") < text.index("Stop the agent")
-    assert "Rename svcmesh.hcl" in text
-    assert "-server on a server" in text
+    for phrase in "create -local", "-policy-name", "Rename svcmesh.hcl", "-server on a server":
+        assert phrase in text
 
     set_new_token()
     cluster.wait_until(lambda: not advice(), within_s=90)
