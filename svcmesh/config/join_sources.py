@@ -144,7 +144,7 @@ def _parse_provider(words: Sequence[str]) -> Pods | Ec2Instances:
 
             raise ConfigError(
                 f"provider={provider} is not built in: give a program that has its own credentials "
-                "and prints the servers' addresses, such as "
+                "and prints the servers' addresses, with a value such as "
                 f"{suggested_join_value(provider, options)}"
             )
 
@@ -186,8 +186,8 @@ def _parse_kubernetes(options: Mapping[str, str]) -> Pods:
         raise ConfigError(
             f"provider=k8s does not support {min(unknown)}: it uses the pod's service "
             "account, and accepts namespace, label_selector, field_selector and host_network. "
-            f"Outside a pod, use {EXEC} with a program that prints the servers' addresses, such as "
-            "kubectl"
+            f"Outside a pod, use {EXEC} with kubectl or another program that prints the servers' "
+            "addresses"
         )
     try:
         host_network = parse_bool(options.get("host_network") or "false")

@@ -176,7 +176,10 @@ def test_kubernetes_response_without_a_usable_pod_is_an_error(api, status, items
         (b'{"message": "%s"}' % (b"x" * 5000), ""),
         (b'{"message": "\xff"}', ""),
         (b"<html>", ""),
+        (b'{"message": ""}', ""),
+        (b'{"details": ' + b"[" * 4000, ""),
     ],
+    ids=["message", "too long", "not UTF-8", "not JSON", "empty", "deeply nested"],
 )
 def test_kubernetes_error_includes_the_api_servers_message(api, body, suffix):
     api.status, api.reason, api.read.return_value = 403, "Forbidden", body
