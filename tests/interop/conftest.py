@@ -14,6 +14,6 @@ def pytest_itemcollected(item):
 @pytest.hookimpl(trylast=True)  # after the selection by marker
 def pytest_collection_modifyitems(config, items):
     """Start the longest files first, so that the workers finish at about the same time."""
-    if config.option.markexpr == "interop":
+    if config.option.markexpr.startswith("interop"):
         counts = Counter(item.path for item in items)
         items.sort(key=lambda item: (item.path.name not in LONGEST, -counts[item.path], item.path))
