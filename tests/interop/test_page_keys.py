@@ -165,20 +165,24 @@ def test_replaced_revision_is_shown_again_after_a_snapshot_is_restored(agent, ed
 
 
 def test_keystroke_does_not_compare_the_revisions_again(edit):
-    def decoded_per_keystroke():
-        page.run("window.decoded = 0")
-        page.press("x")
-        return page.run("decoded")
+    def decoded_per_edit(text):
+        # One script does it all, so that no response can redraw the page in between.
+        return page.run(f"""(() => {{
+            const field = document.querySelector("textarea");
+            [window.decoded, field.value] = [0, "{text}"];
+            field.dispatchEvent(new Event("input", {{ bubbles: true }}));
+            return decoded;
+        }})()""")
 
     editor = edit(b"0")
     page = editor.page
     page.run("const real = atob; window.atob = (text) => (window.decoded++, real(text))")
-    without_revisions = decoded_per_keystroke()
-    page.press("Backspace")
+    without_revisions = decoded_per_edit("0x")
+    decoded_per_edit("0")
     for number in range(1, 10):
         editor.write(b"%d" % number)
     editor.wait_for_text("9")
-    assert decoded_per_keystroke() == without_revisions > 0
+    assert decoded_per_edit("9x") == without_revisions > 0
 
 
 def test_key_that_ends_in_a_slash_has_its_own_page(agent, open_tab):

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import signal
 import urllib.request
 
@@ -86,6 +87,7 @@ class Server(Svcmesh):
     def frozen(self):
         """Suspend the process. Its connections stay open, and new ones are accepted."""
         self.process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self.process.pid, os.WSTOPPED)  # The signal takes effect later.
         try:
             yield
         finally:
