@@ -3,6 +3,7 @@
 import asyncio
 import logging
 
+import psutil
 import pytest
 
 from dnsserver import DnsConfig, DnsServer
@@ -72,6 +73,7 @@ async def test_client_verifies_the_host_name(tmp_path):
     agent = FakeAgent()
     agent.put("web")
     await agent.start(tls=server_context(tmp_path))
+    descriptors = psutil.Process().num_fds()
 
     async def services(server_name):
         tls = TlsFiles(ca_file=str(tmp_path / "ca.pem"), server_name=server_name)
@@ -81,4 +83,6 @@ async def test_client_verifies_the_host_name(tmp_path):
     assert "web" in await services("localhost")
     with pytest.raises(AgentUnreachableError, match="Hostname mismatch"):
         await services("other")
+    # uvloop cannot close while a connection is open, and a disconnect may arrive late.
+    await until(lambda: psutil.Process().num_fds() <= descriptors)
     await agent.stop()
