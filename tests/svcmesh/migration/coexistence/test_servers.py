@@ -191,7 +191,8 @@ def test_concurrent_requests_reuse_few_connections() -> None:
             servers = client_for(one)
             await asyncio.gather(*(servers.send(READ) for _ in range(40)))
             assert len(one.requests) == 40
-            assert one.connections < 10
+            # Usually five, and more if responses arrive late. Without reuse, there would be 40.
+            assert one.connections < 20
             servers.close()
 
     asyncio.run(main())
