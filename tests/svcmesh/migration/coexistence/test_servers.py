@@ -185,14 +185,22 @@ def test_blocking_query_enables_tcp_keepalive(
     asyncio.run(main())
 
 
-def test_concurrent_requests_reuse_few_connections() -> None:
+def test_concurrent_requests_reuse_few_connections(monkeypatch: pytest.MonkeyPatch) -> None:
+    connect = asyncio.BaseEventLoop.create_connection
+
+    async def connect_slowly(*args, **options):
+        """Take longer than a request, as a TLS handshake does."""
+        await asyncio.sleep(0.05)
+        return await connect(*args, **options)
+
+    monkeypatch.setattr(asyncio.BaseEventLoop, "create_connection", connect_slowly)
+
     async def main() -> None:
         async with consul(fine) as one:
             servers = client_for(one)
             await asyncio.gather(*(servers.send(READ) for _ in range(40)))
             assert len(one.requests) == 40
-            # Usually five, and more if responses arrive late. Without reuse, there would be 40.
-            assert one.connections < 20
+            assert one.connections < 10
             servers.close()
 
     asyncio.run(main())
