@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+import socket
 import time
 import urllib.error
 import urllib.request
@@ -11,6 +12,7 @@ from base64 import b64decode
 from collections.abc import Iterator
 from pathlib import Path
 
+import h2.connection
 import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -55,7 +57,8 @@ def flags(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
             "default": DEFAULT,
         },
     }
-    config.write_text(json.dumps({"acl": access, "encrypt": "c3ZjbWVzaC1hY2wta2V5MQ=="}))
+    settings = {"acl": access, "encrypt": "c3ZjbWVzaC1hY2wta2V5MQ==", "ports": {"grpc": 8502}}
+    config.write_text(json.dumps(settings))
     return ("-config-file", str(config), "-log-level=TRACE", "-retry-interval=1s")
 
 
@@ -88,6 +91,22 @@ def decompressed(raw: bytes) -> bytes:
         return zlib.decompress(raw)
     except zlib.error:
         return raw
+
+
+def send(agent: Svcmesh, port: int, data: bytes) -> None:
+    """Send raw bytes to a port, and wait until the agent responds or closes the connection."""
+    with socket.create_connection((agent.address, port), timeout=30) as connection:
+        connection.sendall(data)
+        connection.recv(1)
+
+
+def grpc_call(token: str) -> bytes:
+    """Return the start of a gRPC call with a token, as Envoy sends it."""
+    state = h2.connection.H2Connection()
+    state.initiate_connection()
+    fields = {":method": "POST", ":scheme": "http", ":path": "/a/b", ":authority": "agent"}
+    state.send_headers(1, [*fields.items(), ("x-consul-token", token)])
+    return state.data_to_send()
 
 
 def test_dns_does_not_deny_names_while_the_agents_token_is_unknown(
@@ -141,6 +160,7 @@ def test_secrets_appear_in_no_log_error_or_unexpected_file(
         request("/v1/agent/service/register", {"Name": "web"}, token=secret)
         request("/v1/kv/a", 1, token="", bearer=secret)
         request(f"/v1/agent/services?token={secret}", method="GET", token="")
+        send(client, 8502, grpc_call(secret))
         # Requests that put a secret in the wrong place.
         request(f"/v1/acl/token/{secret}", method="GET")
         request("/v1/acl/token", {"SecretID": secret, "Policies": [{"Name": secret[:4]}]})

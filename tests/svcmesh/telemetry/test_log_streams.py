@@ -5,12 +5,13 @@ import json
 import logging
 from collections.abc import Iterator
 
+import hpack
 import pytest
 
 from svcmesh.config import load_config
 from svcmesh.telemetry.log_sinks import AsyncLogSink, StandardOutput
 from svcmesh.telemetry.log_streams import LINES_MAX, LogStream, LogStreams
-from svcmesh.telemetry.logs import set_up_logging
+from svcmesh.telemetry.logs import set_log_level, set_up_logging
 
 logger = logging.getLogger("agent.test")
 
@@ -79,6 +80,26 @@ def test_stream_can_be_more_verbose_than_the_agent_log(capfd: pytest.CaptureFixt
 
     asyncio.run(scenario())
     assert capfd.readouterr().out == ""
+
+
+@pytest.mark.parametrize("reloaded_level", [None, "info", "trace"])
+@pytest.mark.parametrize("own_level", ["info", "debug", "trace"])
+async def test_stream_has_the_warnings_of_libraries_but_no_http2_header(own_level, reloaded_level):
+    logging.getLogger("hpack").setLevel(logging.NOTSET)
+    set_log_level(own_level)
+    streams = LogStreams()
+    stream = streams.open("trace", as_json=False, on_overflow=never)
+    if reloaded_level:
+        streams.set_own_level(reloaded_level)
+    hpack.Decoder().decode(hpack.Encoder().encode([("x-consul-token", "secret")]))
+    logging.getLogger("asyncio").warning("a library's warning")
+    logger.debug("the agent's own line")
+    lines = await stream.lines()
+    stream.close()
+    assert [line.split(": ")[-1] for line in lines] == [
+        "a library's warning",
+        "the agent's own line",
+    ]
 
 
 async def test_slow_reader_overflows_without_blocking_the_logger() -> None:
