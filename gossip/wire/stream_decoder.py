@@ -269,7 +269,8 @@ _SKIPPED_NODE_REASONS: Final = frozenset(
 def _described(kind: int, rest: bytearray, otherwise: str) -> str:
     """Describe an unexpected stream, quoting its first line if it is text such as HTTP."""
     line = (bytes([kind]) + rest[:_SHOWN_BYTES]).decode("latin-1").partition("\r\n")[0]
-    return f"expected gossip, got {line!r}" if line.isascii() and line.isprintable() else otherwise
+    shown = line.partition("?")[0]  # The query of an HTTP request can have a token.
+    return f"expected gossip, got {shown!r}" if line.isascii() and line.isprintable() else otherwise
 
 
 def _node(body: object) -> PushPullNode:

@@ -163,6 +163,8 @@ def test_secrets_appear_in_no_log_error_or_unexpected_file(
         send(client, 8502, grpc_call(secret))
         # Requests that put a secret in the wrong place.
         request(f"/v1/acl/token/{secret}", method="GET")
+        request(f"/v1/kv/a?stale?token={secret}", method="GET", token="")
+        send(client, 8301, f"GET /v1/kv/a?token={secret} HTTP/1.1\r\n\r\n".encode())
         request("/v1/acl/token", {"SecretID": secret, "Policies": [{"Name": secret[:4]}]})
         request("/v1/agent/token/other", {"Token": secret})
     request("/v1/acl/login", {"AuthMethod": "people", "BearerToken": f"{proof}x"}, "POST")

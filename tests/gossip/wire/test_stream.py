@@ -169,10 +169,11 @@ def test_error_quotes_the_first_line_of_a_non_gossip_reply(key: bytes | None, re
     ("data", "dialled", "detail"),
     [
         (b"\x00\x00\x00\x08\x92\x04\xa5hello", True, "expected gossip, got byte 0x00"),
+        (b"GET /v1/kv/a?token=x HTTP/1.1\r\n", False, "expected gossip, got 'GET /v1/kv/a'"),
         (b"\x06\x83", True, "the sender has no gossip key"),
         (b"\x00\x81", False, "the sender has no gossip key"),
     ],
-    ids=["RPC reply", "push/pull reply", "ping"],
+    ids=["RPC reply", "HTTP request", "push/pull reply", "ping"],
 )
 def test_missing_key_is_blamed_only_for_gossip(data: bytes, dialled: bool, detail: str) -> None:
     error = decode_error(data, decoder_of(key=KEY, dialled=dialled))

@@ -31,6 +31,8 @@ SECRET = "742c1143-7401-4b89-aaa3-08c0cd66bb2e"
             f"/v1/acl/token/{SECRET}/clone?x",
             "/v1/acl/token/742c1143.../clone?x",
         ),
+        ("/v1/kv/a?raw?token=x&dc=b", "/v1/kv/a?raw?token=x&dc=b", "/v1/kv/a?raw?token=***&dc=b"),
+        ("/v1/kv/a@b?keys&passing=1", "/v1/kv/a@b?keys&passing=1", "/v1/kv/a@b?keys&passing=1"),
         ("/v1/acl/token/self", "/v1/acl/token/self", "/v1/acl/token/self"),
     ],
 )
