@@ -5,6 +5,8 @@ import socket
 
 import pytest
 
+from gossip.serf import members
+from gossip.serf.failed_peers import FailedPeers
 from svcmesh.cluster.lan.peers import LAN_FILES, unpack_peers
 
 slow = pytest.mark.slow
@@ -52,6 +54,21 @@ def test_second_restart_before_the_join_times_out_keeps_the_former_peers(cluster
     cluster.advance(3)
     assert c1.members() == ["c1"]
     wait_for_rejoin(cluster, c1, c2, 13)
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_restart_keeps_the_live_peers_when_the_table_of_lost_peers_is_full(
+    cluster, monkeypatch, end
+):
+    monkeypatch.setattr(members, "FailedPeers", lambda size_max: FailedPeers(size_max=1))
+    c1, c2 = start_without_server(cluster)
+    # Once c2 has forgotten c1, only c1 can reconnect them.
+    getattr(c1, end)()
+    cluster.wait_until(lambda: c2.members() == ["c2"])
+    c2.put("agent/force-leave/c1?prune")
+    cluster.advance(10)
+    c1.start()
+    cluster.wait_until(lambda: c1.dns("db.service").values == [82], within_s=5)
 
 
 def test_former_peer_that_force_leave_has_removed_is_not_dialed(cluster):
