@@ -102,6 +102,20 @@ def test_large_state_is_merged_in_batches_before_the_join_finishes() -> None:
     assert newer.incarnation == 7
 
 
+def test_hubs_are_merged_first_only_from_the_first_member_list():
+    bench = Bench(is_hub=lambda tags: "hub" in tags)
+
+    def merge_order(*numbers, hubs):
+        meta = encode_tags({"hub": "1"})
+        nodes = [node(n)._replace(meta=meta) if n in hubs else node(n) for n in numbers]
+        bench.effects.clear()
+        bench.exchange(PushPull(False, tuple(nodes)))
+        return [event.member.name for event in of_type(MemberJoined, bench.effects)]
+
+    assert merge_order(1, 2, 3, 4, hubs=[2, 4]) == [name(2), name(4), name(1), name(3)]
+    assert merge_order(5, 6, hubs=[6]) == [name(5), name(6)]
+
+
 def test_large_state_is_compared_in_batches_even_if_little_has_changed():
     bench = Bench(members=MERGE_SCAN_MAX)
     known = bench.exchange(PushPull(False, ())).nodes

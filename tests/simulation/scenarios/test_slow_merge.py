@@ -21,3 +21,15 @@ def test_first_sync_waits_for_the_whole_member_list(cluster, monkeypatch, joins_
     cluster.advance(10)
     syncs = [line.partition("synced: ")[2] for line in cluster.log.lines if " c4 [" in line]
     assert [*filter(None, syncs)] == ["5 nodes"]
+
+
+def test_starting_client_asks_a_server_whose_name_is_last_in_the_member_list(cluster, monkeypatch):
+    _, c1, *_ = cluster.start("s1 c1 c2 c3")
+    c1.register("web", 81)
+    cluster.advance(20)
+    [new] = cluster.add("c4")
+    monkeypatch.setattr(state_merge, "MERGE_BATCH_MAX", 1)
+    monkeypatch.setattr(push_pull, "PAUSE_S", 1.5)
+    new.start()
+    assert new.dns("web.service") == ("NOERROR", [81])
+    assert len(new.members()) < 5
