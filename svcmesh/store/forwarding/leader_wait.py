@@ -41,6 +41,8 @@ class LeaderWaitPolicy:
         self._missed_since: float | None = None
         """When requests started failing for lack of a leader."""
         self._missed_at = -inf
+        self._may_restart = True
+        """Whether knowing a leader can still restart the current wait."""
 
     def record_leader(self) -> None:
         """Record that there was a leader just now, so that the next outage gets a full wait."""
@@ -50,10 +52,12 @@ class LeaderWaitPolicy:
         """Record that a request found no leader, and return whether to retry it."""
         now = self._loop.time()
         pause_s = now - self._missed_at
-        # If a leader is known now, this is a new gap rather than a continuing outage.
-        is_new = pause_s > QUIET_S or (pause_s > PAUSE_S and self._has_leader())
-        if self._missed_since is None or is_new:
-            self._missed_since = now
+        if self._missed_since is None or pause_s > QUIET_S:
+            self._missed_since, self._may_restart = now, True
+        elif pause_s > PAUSE_S and self._may_restart and self._has_leader():
+            # A leader is known, so this is probably a new gap. Assume that only once, because an
+            # attempt to reach a known leader can itself take longer than `PAUSE_S`.
+            self._missed_since, self._may_restart = now, False
         self._missed_at = now
         return now - self._missed_since < self._lasts_s
 

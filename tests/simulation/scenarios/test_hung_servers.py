@@ -3,6 +3,7 @@
 import pytest
 
 from tests.simulation.cluster import RPC
+from tests.simulation.kernel.network import Connections
 
 
 def errors_while_hung(cluster, hung, server, client):
@@ -106,3 +107,22 @@ def test_blocking_query_outlasts_the_timeouts_of_reads_and_connections(cluster):
     s1.put("kv/color", 2)
 
     assert request.wait(1).json == 2
+
+
+@pytest.mark.parametrize(
+    ("method", "path"), [("PUT", "kv/color"), ("PUT", "session/create"), ("GET", "kv/color")]
+)
+def test_follower_that_hears_its_leader_but_cannot_connect_gives_up(cluster, method, path):
+    leader, follower, _ = cluster.start("s1 s2 s3")
+    cluster.elect(leader)
+    follower.kill()
+    cluster.drop(follower, leader, Connections(RPC))
+    follower.start()
+    cluster.advance(5)
+    request = follower.begin(method, path, {"Name": "old"} if method == "PUT" else None)
+    cluster.wait_until(request.is_done, within_s=8)
+    assert request.wait().status == 500
+    leader.put("kv/color", "new")
+    cluster.heal()
+    cluster.advance(10)
+    assert (follower.get("kv/color?raw"), follower.get("session/list")) == ("new", [])

@@ -49,6 +49,26 @@ def test_wait_restarts_if_the_server_has_known_a_leader_since_the_last_failure(
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize("end", ["success", "quiet"])
+def test_slow_attempts_to_reach_a_known_leader_restart_the_wait_only_once(monkeypatch, end):
+    async def scenario() -> None:
+        now = 100.0
+        monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
+        policy = LeaderWaitPolicy(has_leader=lambda: True)
+        for _ in range(2):
+            verdicts = []
+            for _ in range(5):
+                now += 2
+                verdicts.append(policy.should_retry())
+            assert verdicts == [True, True, True, False, False]
+            if end == "success":
+                policy.record_leader()
+            else:
+                now += QUIET_S
+
+    asyncio.run(scenario())
+
+
 def test_retry_eventually_raises_no_leader_error() -> None:
     async def no_leader() -> None:
         raise NoLeaderError
