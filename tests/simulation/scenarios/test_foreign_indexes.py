@@ -94,3 +94,28 @@ def test_cache_for_another_datacenter_does_not_share_one_clients_alias(cluster):
     assert s1.http("GET", f"{path}&index={2**30}").index > 2**30
     cached = s1.http("GET", path)
     assert (cached.headers["x-cache"], cached.index) == ("HIT", own)
+
+
+@pytest.mark.parametrize("path", ["kv/app/a?stale", "kv/app/?recurse", "kv/app/?keys"])
+def test_kv_watch_that_keeps_its_index_from_before_a_restore_does_not_spin(cluster, path):
+    s1, c1 = cluster.start("s1 c1")
+    s1.put("kv/app/a", "good")
+    snapshot = s1.http("GET", "snapshot").body
+    s1.put("kv/app/a", "mistake")
+    highest = watch(c1, path)
+    waiting = c1.begin("GET", f"{path}&index={highest}")
+    cluster.advance(1)
+    s1.put("snapshot", snapshot)
+    cluster.wait_until(waiting.is_done, within_s=0.2)
+    started_at = cluster.now
+    assert all(watch(c1, path, highest) < highest for _ in range(4))
+    assert 2 <= cluster.now - started_at < 2.5
+
+
+def test_kv_query_with_an_older_or_unknown_index_returns_at_once(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    s1.put("kv/a", 1)
+    current, started_at = watch(c1, "kv/a?stale"), cluster.now
+    for index in (current - 1, current + 1000):
+        assert watch(c1, "kv/a?stale", index) == current
+    assert cluster.now - started_at < 0.2
