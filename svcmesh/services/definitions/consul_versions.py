@@ -7,7 +7,10 @@ from typing import Final
 SINCE: Final = {
     "SocketPath": (1, 10),
     "H2PING": (1, 10),
+    "TLSServerName": (1, 10),
+    "FailuresBeforeWarning": (1, 11),
     "DisableRedirects": (1, 13),
+    "UDP": (1, 13),
     "TCPUseTLS": (1, 16),
     "Locality": (1, 17),
     "Ports": (1, 22),
@@ -16,6 +19,8 @@ _SVCMESH_ONLY: Final = ("PassingStatusCodes", "Tag")
 """The fields that no Consul version has."""
 _NESTED: Final = ("Checks", "Connect", "SidecarService", "Definition")
 """The fields of a registration that can contain further services and checks."""
+_IGNORED_IN_DEFINITION: Final = ("TLSServerName", "UDP")
+"""An older Consul ignores these in an external check's `Definition`, and keeps the check."""
 _RELEASE: Final = re.compile(r"v?(\d{1,4})\.(\d{1,4})")
 
 
@@ -46,4 +51,5 @@ def _new_fields(value: object) -> Iterator[str]:
     elif isinstance(value, Mapping):
         yield from (name for name in (*SINCE, *_SVCMESH_ONLY) if value.get(name))
         for name in _NESTED:
-            yield from _new_fields(value.get(name))
+            ignored = _IGNORED_IN_DEFINITION if name == "Definition" else ()
+            yield from (one for one in _new_fields(value.get(name)) if one not in ignored)

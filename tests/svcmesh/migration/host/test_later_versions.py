@@ -121,6 +121,28 @@ def test_rollback_is_blocked_by_fields_that_consul_lacks(version: str, fields: l
     assert found == [f'service "web": {field}' for field in fields]
 
 
+@pytest.mark.parametrize(
+    ("check", "last_without", "first_with"),
+    [
+        ({"HTTP": "https://a", "TLSServerName": "b"}, "1.9.17", "1.10.0"),
+        ({"TCP": "a:1", "FailuresBeforeWarning": 2}, "1.10.12", "1.11.0"),
+        ({"UDP": "a:1"}, "1.12.9", "1.13.0"),
+    ],
+)
+def test_rollback_is_blocked_by_a_newer_check_field(check, last_without, first_with):
+    def blockers(check, version):
+        body = {"Name": "web", "Check": {"Interval": "5s", "FailuresBeforeCritical": 3, **check}}
+        service = parse_service_definition(body, where="", strict=True)
+        requests = changes_since(NOTHING, PersistedState([service], service.checks), now_utc=0)
+        return [*rollback_blockers(requests, version)]
+
+    (blocker,) = blockers(check, last_without)
+    assert blocker.startswith(f'service "web": {[*check][-1]} is not supported before Consul')
+    assert blockers(check, first_with) == []
+    empty = {"HTTP": "https://a", "TLSServerName": "", "FailuresBeforeWarning": 0, "UDP": ""}
+    assert blockers(empty, "1.8.7") == []
+
+
 def test_wal_log_store_is_reported_before_the_cutover(tmp_path: Path) -> None:
     assert RaftDir(tmp_path).rollback_warnings() == []
     (tmp_path / "raft/wal").mkdir(parents=True)

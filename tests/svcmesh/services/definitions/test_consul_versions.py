@@ -1,6 +1,13 @@
 import pytest
+from msgspec.structs import fields
 
 from svcmesh.services.definitions.consul_versions import too_new_for
+from svcmesh.services.probes.kinds import KINDS
+
+PROBE_FIELDS_OF_1_8 = {
+    *("HTTP", "Method", "Header", "Body", "TCP", "GRPC", "GRPCUseTLS", "TLSSkipVerify"),
+    *("Args", "DockerContainerID"),
+}
 
 REGISTRATION = {
     "SocketPath": "/run/web.sock",
@@ -20,3 +27,17 @@ REGISTRATION = {
 )
 def test_each_field_that_a_version_lacks_is_reported_once(version, missing):
     assert [text.split()[0] for text in too_new_for(version, REGISTRATION)] == missing
+
+
+def test_every_probe_field_that_consul_1_8_lacks_blocks_a_rollback_to_it():
+    names = {field.encode_name for kind in KINDS for field in fields(kind)}
+    names.remove("H2PingUseTLS")  # It is never written without H2PING.
+    names.add("FailuresBeforeWarning")
+    accepted = {name for name in names if not any(too_new_for("1.8.7", {name: True}))}
+    assert accepted == PROBE_FIELDS_OF_1_8, "add it to definitions/consul_versions.py"
+
+
+@pytest.mark.parametrize("name", ["TLSServerName", "UDP"])
+def test_field_that_consul_ignores_in_an_external_check_blocks_only_an_agents_check(name):
+    assert not any(too_new_for("1.8.7", {"Definition": {name: "db.example"}}))
+    assert any(too_new_for("1.8.7", {"Checks": [{name: "db.example"}]}))
