@@ -48,17 +48,17 @@ def split_labels(name: bytes) -> tuple[bytes, ...]:
     return tuple(labels)
 
 
-def is_name_untrusted(data: bytes) -> bool:
+def is_valid_name_untrusted(data: bytes) -> bool:
     """Return True if `data` is exactly one uncompressed domain name in wire format."""
     if not 1 < len(data) <= NAME_BYTES_MAX:
         return data == ROOT
-    return data[0] <= LABEL_BYTES_MAX and _is_suffix_untrusted(data[1 + data[0] :])
+    return data[0] <= LABEL_BYTES_MAX and _is_valid_suffix_untrusted(data[1 + data[0] :])
 
 
 @lru_cache(maxsize=1024)
-def _is_suffix_untrusted(data: bytes) -> bool:
+def _is_valid_suffix_untrusted(data: bytes) -> bool:
     # Only the suffix is cached, because names differ mostly in their first label.
-    return is_name_untrusted(data)
+    return is_valid_name_untrusted(data)
 
 
 def label_text(label: bytes) -> str:

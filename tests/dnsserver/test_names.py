@@ -4,7 +4,7 @@ import pytest
 
 from dnsserver import DnsConfig
 from dnsserver.addresses import address_of_reverse, client_host
-from dnsserver.labels import is_name_untrusted
+from dnsserver.labels import is_valid_name_untrusted
 from dnsserver.names import AddressName, EmptyNonTerminal, ServiceName, is_srv_name, parse_name
 from dnsserver.records import SRV, A
 from dnsserver.zones import Zone
@@ -51,9 +51,9 @@ def test_reverse_name_needs_one_label_for_each_octet_or_nibble(labels):
 
 
 def test_wire_name_must_be_complete_and_within_the_length_limits():
-    assert all(map(is_name_untrusted, [b"\0", wire_name(LONGEST_NAME)]))
+    assert all(map(is_valid_name_untrusted, [b"\0", wire_name(LONGEST_NAME)]))
     invalid = [wire_name(f"{LONGEST_NAME}a"), wire_name("a" * 64), b"\1a\5b\0", b""]
-    assert not any(map(is_name_untrusted, invalid))
+    assert not any(map(is_valid_name_untrusted, invalid))
 
 
 @pytest.mark.parametrize(("spare", "size"), [(18, 255), (17, None), (0, None)])
