@@ -75,8 +75,15 @@ def scenario(given: list[dict[str, str]], firing: Iterable[str]) -> dict[str, ob
     return {"interval": "1m", "input_series": given, "promql_expr_test": [expected]}
 
 
+def assert_passes(tests, folder):
+    """Run promtool's unit tests of the example rules."""
+    promtool, file = require_program("promtool"), folder / "test.json"
+    file.write_text(json.dumps({"rule_files": [str(MONITORING / "alerts.yml")], "tests": tests}))
+    done = subprocess.run([promtool, "test", "rules", file], capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path: Path) -> None:
-    promtool = require_program("promtool")
     names = set(re.findall(r"- alert: (\w+)", (MONITORING / "alerts.yml").read_text()))
     unwatched = {"SvcmeshUnwatched"}
     all_gone = [
@@ -133,10 +140,40 @@ def test_alerts_fire_for_an_unhealthy_cluster_and_not_for_a_healthy_one(tmp_path
             [*leader_unscraped, no_quorum], ["SvcmeshAgentDown", "SvcmeshNoLeader", "SvcmeshOutage"]
         ),
     ]
-    file = tmp_path / "test.json"
-    file.write_text(json.dumps({"rule_files": [str(MONITORING / "alerts.yml")], "tests": tests}))
-    done = subprocess.run([promtool, "test", "rules", file], capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert_passes(tests, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("counts", "summary"),
+    [
+        ([1], "svcmesh-dc1 has 1 outages of type store, as seen by s0"),
+        ([1, 2, 3, 4, 5, 6], "svcmesh-dc1 has 6 outages of type store, as seen by s5 s4 s3 s2 s1"),
+    ],
+)
+def test_outage_is_one_alert_that_names_up_to_five_of_its_agents(tmp_path, counts, summary):
+    def problems(instance, count, job="svcmesh-dc1", severity="outage", subject="store"):
+        labels = f'job="{job}",instance="{instance}",severity="{severity}",subject="{subject}"'
+        return {"series": f"consul_problems{{{labels}}}", "values": count}
+
+    given = [problems(f"s{number}", f"{count}x5") for number, count in enumerate(counts)]
+    # The other outages begin too late to fire, but the summary's query can see them.
+    given += [
+        problems("other-job", "_x5 9", job="svcmesh-dc2"),
+        problems("other-subject", "_x5 9", subject="dns"),
+        problems("other-severity", "9x5", severity="degraded"),
+    ]
+    action = (
+        "Run `svcmesh doctor` on one of those hosts to list the outages with their causes and "
+        "fixes. If the other servers do not see them, that host may be cut off."
+    )
+    alert = {
+        "exp_labels": {"job": "svcmesh-dc1", "severity": "critical", "subject": "store"},
+        "exp_annotations": {"summary": summary, "action": action},
+    }
+    expected = {"eval_time": "5m", "alertname": "SvcmeshOutage", "exp_alerts": [alert]}
+    assert_passes(
+        [{"interval": "1m", "input_series": given, "alert_rule_test": [expected]}], tmp_path
+    )
 
 
 def test_top_row_of_the_dashboard_shows_the_present() -> None:

@@ -1,0 +1,83 @@
+"""The rules in examples/monitoring/alerts.yml, applied to a server's metrics about one host."""
+
+import json
+import shutil
+import subprocess
+
+import pytest
+
+from tests.simulation.week.monitoring import RULES
+
+PROMTOOL = shutil.which("promtool")
+MINUTES = 20
+"""Longer than the wait of every rule for a problem."""
+FAILING_CHECK = {"Name": "disk", "TTL": "1h", "Status": "critical"}
+NODE_PROBLEMS = '{alertname="SvcmeshProblems",severity="warning",subject="node"}'
+MEMBER_FAILED = '{alertname="SvcmeshMemberFailed",severity="warning"}'
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not PROMTOOL, reason="promtool is not installed"),
+]
+
+
+def assert_alerts(cluster, server, expected, *, every_minute=lambda: None):
+    """Scrape `server` for `MINUTES`, and check that exactly the `expected` alerts ever fire."""
+    scrapes = []
+    for _ in cluster.during(60 * MINUTES, every_s=60):
+        lines = server.http("GET", "agent/metrics?format=prometheus").text.splitlines()
+        used = [one for one in lines if one.startswith(("consul_problems", "consul_serf_members"))]
+        scrapes.append({'up{job="svcmesh-dc1"}': "1"} | dict(one.rsplit(" ", 1) for one in used))
+        every_minute()
+    series = [
+        {"series": name, "values": " ".join(scrape.get(name, "stale") for scrape in scrapes)}
+        for name in dict.fromkeys(name for scrape in scrapes for name in scrape)
+    ]
+    ever_firing = 'count_over_time(ALERTS{alertstate="firing"}[1h])'
+    fired = {
+        "expr": f"group by (alertname, severity, subject) ({ever_firing})",
+        "eval_time": f"{MINUTES}m",
+        "exp_samples": [{"labels": labels, "value": 1} for labels in expected],
+    }
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": [fired]}
+    file = cluster.directory / "alerts-test.json"
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
+    done = subprocess.run([PROMTOOL, "test", "rules", file], capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def start(cluster):
+    """Return a server, and one of two hosts that have an instance of the same service."""
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    for client in c1, c2:
+        client.put("agent/service/register", {"Name": "web", "Port": 80})
+    return s1, c1
+
+
+def test_failing_node_check_warns_and_does_not_page(cluster):
+    s1, c1 = start(cluster)
+    c1.put("agent/check/register", FAILING_CHECK)
+    assert_alerts(cluster, s1, [NODE_PROBLEMS])
+
+
+def test_flapping_host_warns_although_each_failure_is_short(cluster):
+    s1, c1 = start(cluster)
+
+    def toggle():
+        if c1.is_running:
+            c1.kill()
+        else:
+            c1.start()
+
+    assert_alerts(cluster, s1, [NODE_PROBLEMS], every_minute=toggle)
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_host_in_maintenance_warns_only_that_it_has_failed(cluster, is_stopped):
+    s1, c1 = start(cluster)
+    c1.put("agent/maintenance?enable=true")
+    c1.put("agent/check/register", FAILING_CHECK)
+    cluster.advance(1)
+    if is_stopped:
+        c1.power_off()
+    assert_alerts(cluster, s1, [MEMBER_FAILED] if is_stopped else [])
