@@ -37,6 +37,8 @@ class ReverseProxy(ThreadingHTTPServer):
         """Whether API requests are redirected to a login page."""
         self.cookie = None
         """If set, a request without this cookie is redirected to a URL that sets it, and back."""
+        self.error_page = None
+        """If set, API requests get this HTML with status 502."""
         self.loses_writes = False
         """Whether the response to a PUT request is replaced by a 504."""
 
@@ -65,6 +67,8 @@ class _Handler(BaseHTTPRequestHandler):
                 self._respond(200, {"Content-Type": "text/html"}, b"<html>Log in</html>")
             elif proxy.requires_login and self.path.startswith("/v1/"):
                 self._respond(303, {"Location": "/login"})
+            elif proxy.error_page and self.path.startswith("/v1/"):
+                self._respond(502, {"Content-Type": "text/html"}, proxy.error_page.encode())
             elif self.path.startswith("/renew?"):
                 back = unquote(self.path.removeprefix("/renew?"))
                 self._respond(303, {"Set-Cookie": f"{proxy.cookie}; Path=/", "Location": back})
