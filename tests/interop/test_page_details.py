@@ -83,7 +83,7 @@ def test_only_advice_with_numbered_steps_has_a_line_for_each(page, advice, html)
         draw(paragraph, module.adviceLines({json.dumps(advice)}));
         return paragraph.innerHTML;
     }});"""
-    assert with_module(page, "now", code) == html
+    assert with_module(page, "parts", code) == html
 
 
 def test_history_names_both_causes_of_a_service_that_was_missing_after_a_start(agent, page):
