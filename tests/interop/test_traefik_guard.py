@@ -130,6 +130,9 @@ def test_routes_stay_while_the_agent_is_cut_off_and_after_it_restarts_without_pe
 @sandboxed
 def test_guard_has_no_side_effects_and_follows_a_deployment_without_servers():
     with running_site() as site:
+        # Traefik logs the catalog requests that it sends before it has loaded the guard.
+        access_log = FOLDER / "access.log"
+        logged_at_start = access_log.read_text()
         # Two tags try to receive Traefik's catalog requests, and one to publish the agent's API.
         for kind, rule in ("http", "PathPrefix(`/`)"), ("tcp", "HostSNI(`*`)"):
             settings = ("entrypoints=svcmesh-guard", f"rule={rule}", "priority=100")
@@ -143,7 +146,7 @@ def test_guard_has_no_side_effects_and_follows_a_deployment_without_servers():
         assert status_of("any", "/v1/status/leader") == 404
         assert status_of("localhost", "/v1/catalog/services", port=8499) == 200
         assert set(site.backend.paths) == {"/"}
-        assert "/v1/catalog/" not in (FOLDER / "access.log").read_text()
+        assert "/v1/catalog/" not in access_log.read_text().removeprefix(logged_at_start)
 
         def looked_up():
             return str(site.agent.http("/v1/lookups"))
