@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { open } from "./actions.js";
 import { h } from "./dom.js";
-import { count, failure } from "./parts.js";
+import { adviceLines, count, failure } from "./parts.js";
 
 const SAME_ROWS_MAX = 5;
 
@@ -46,7 +46,7 @@ function report({ doctor, consistency }) {
     doctor.Problems.length
       ? h(
           "ul",
-          doctor.Problems.map((text) => h("li", text)),
+          doctor.Problems.map((text, place) => problem(text, doctor.Details[place].Advice)),
         )
       : h("p.about", `None found by ${doctor.Node}.`),
     h("h3", "Network"),
@@ -66,6 +66,12 @@ function report({ doctor, consistency }) {
     h("h3", "Catalog consistency"),
     agreement(consistency),
   ];
+}
+
+/** Render a problem, whose `text` ends with its `advice`. The rest can quote a check, so it stays as it is. */
+function problem(text, advice) {
+  const finding = text.slice(0, text.length - advice.length);
+  return h("li", finding, advice ? h("p.advice", adviceLines(advice)) : null);
 }
 
 /** Return [label, member] pairs. Many members with the same problem, apart from numbers, share one. */
