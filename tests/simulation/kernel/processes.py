@@ -34,6 +34,8 @@ class Process:
         self.exit_code = None
         """Negative after a fatal signal, as in `subprocess`."""
         self.wakeups_while_paused = []
+        self.dialed_at = {}
+        """When it first connected to another host, by TCP port."""
         self.main_thread = Thread(target=self._run, args=[main], process=self)
         self.main_thread.start()
 

@@ -326,6 +326,8 @@ class TcpSocket(Socket):
             peer._server_port, peer._rtt_s = self._server_port, self._rtt_s
             listener.received.append(peer)
             listener._notify()
+            if self.process and target is not self.host:
+                self.process.dialed_at.setdefault(self._server_port, scheduler.now)
             self.is_connecting = False
             if self._unsent:
                 self._transmit()

@@ -4,6 +4,9 @@ It holds on every running agent, including one that has had a fault. With ACLs, 
 a narrow token, and with a prepared query that has that token.
 """
 
+from math import inf
+
+from tests.simulation.cluster import GOSSIP
 from tests.simulation.model.records import port_of
 
 SHORT_WAIT_S = 3
@@ -12,6 +15,11 @@ SEARCH_S = 15
 """If servers are silent, an agent may need this long to find a peer that is in reach."""
 ALONE_S = 22
 """By this time, it has tried its former peers: catalog-guarantees.md#while-an-agent-starts"""
+RUMOR_S = 30
+"""How long an agent without a server may wait, if it heard of a neighbor before it dialed any.
+
+See "A restarted agent fails lookups" in known-issues.md#faults-that-end-by-themselves
+"""
 TOKEN_SPREAD_S = 3
 """The time in which a new token reaches the disks of all agents."""
 QUERY = "with-token"
@@ -41,7 +49,29 @@ def must_read(state, node):
         return False
     if not node.is_running or state.may_lack_name(node):
         return False
-    return state.cluster.now - node.running_since > _wait_s(state, node)
+    is_due = state.cluster.now - node.running_since > _wait_s(state, node)
+    return is_due and not _has_known_issue(state, node)
+
+
+def _has_known_issue(state, node):
+    """Return whether a known issue explains why the first sync of an agent has not ended."""
+    if node not in state.syncing:
+        return False
+    if state.awake_s < state.stalled_until.get(node.process, -inf):
+        return True
+    if state.cluster.now - node.running_since > RUMOR_S:
+        return False
+    has_server = any(peer.is_server for peer in state.synced_peers(node))
+    return not has_server and _heard_before_dialing(state, node)
+
+
+def _heard_before_dialing(state, node):
+    """Return whether an agent learned of a peer before its first connection to a gossip port."""
+    joined = f" {node.name} [INFO] agent.serf: member joined"
+    joined_at = (float(line.split()[0]) for line in state.cluster.log.lines if joined in line)
+    started_at = node.process.started_at
+    dialed_at = node.process.dialed_at.get(GOSSIP, inf) - 0.001  # The log has rounded times.
+    return sum(started_at <= at < dialed_at for at in joined_at) > 1  # One is the agent itself.
 
 
 def _wait_s(state, node):

@@ -1,5 +1,6 @@
 """Watches a cluster while time passes: runs the clients, the probes and the inspections."""
 
+from tests.simulation.kernel.network import network
 from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.log import logger
 from tests.simulation.model import probes, revocation
@@ -13,6 +14,12 @@ JUMP_ECHO_S = 120
 """To an agent, a clock jump is a stall, which stays in its measurements for this long."""
 RESTORED_SESSION_S = 600
 """A restored session waits this long for its node: migration.md#migrate-with-a-snapshot"""
+STOPPED_DUPLICATE_S = 120
+"""How long a firewall can hide that an agent with a duplicate name has stopped.
+
+See "`svcmesh doctor` reports a duplicate that has stopped" in
+known-issues.md#faults-that-end-by-themselves
+"""
 WATCHERS_PER_AGENT = 3
 POLL_S_MAX = 5.0
 
@@ -53,9 +60,18 @@ class Observer:
                 if is_last_try and grace_s and error.args[0] == "sessions-end":
                     self._cluster.advance(grace_s)
                     end_at, grace_s = self._cluster.now + POLL_S_MAX, 0
+                elif is_last_try and (until := self._excused_until(error)) > self._cluster.now:
+                    end_at = until
                 elif is_last_try:
                     self._state.report(*error.args)
         return None
+
+    def _excused_until(self, error):
+        """Return until when `STOPPED_DUPLICATE_S` excuses a failed inspection, or else 0."""
+        ended_at = self._state.duplicate_ended_at
+        hidden = [ended_at[target] for _, target in network.firewall if target in ended_at]
+        is_excused = hidden and "two agents have the name" in error.args[1]
+        return max(hidden) + STOPPED_DUPLICATE_S if is_excused else 0
 
     def _remove_old_names(self, node):
         # This is the operator's job: docs/operate/cluster-operations.md#remove-a-host

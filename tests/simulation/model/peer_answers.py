@@ -20,6 +20,10 @@ HEAVY_LOSS = 0.2
 """With at least this share of lost packets, the agent's waits can end too early."""
 MISSING_MEMBER_S = 1.0
 """A starting agent waits only this long for the last members, so it may lack a newer instance."""
+STRANGER_S = 1.0
+"""The limit "A server restarts together with an agent that knows none of the running hosts"."""
+SERVER_WITHOUT_GOSSIP_S = 10.0
+"""The limit "The only server's gossip port is blocked, but not its RPC port"."""
 ROUND_S = 1.0
 """The time between two rounds of requests to the synced agents."""
 LOOKUP = "health/service/web?routed"
@@ -50,14 +54,29 @@ class PeerAnswers:
         self._returned_since = dict.fromkeys(self._in_reach, -inf)
         """The time from which all synced agents have returned each host's instance."""
         self._omissions = []
+        starting = {peer for peer in state.syncing & self._in_reach if peer.is_running}
+        knows_no_running_host = starting.issuperset(self._found_at)
+        if knows_no_running_host and any(peer.is_server for peer in starting):
+            state.short_until |= dict.fromkeys({node, *starting}, scheduler.now + STRANGER_S)
         self._round_at, self._readiness, self._lookups, self._members = -inf, {}, {}, None
 
     def note_answer(self, protocol, ports, asked_at):
         """Record an answer of the starting agent. The next round decides whether it was short."""
         if asked_at < self._state.zones_merged_at:
             return  # The agent may have synced with only one zone.
+        if asked_at < self._state.short_until.get(self._node, -inf):
+            return  # The starting agents may have taken each other for the whole cluster.
+        if protocol == "DNS" and self._may_ask_server_without_gossip(asked_at):
+            return
         omitted = (host for host in self._in_reach if port_of(host) not in ports)
         self._omissions += [Omission(host, protocol, asked_at, scheduler.now) for host in omitted]
+
+    def _may_ask_server_without_gossip(self, asked_at):
+        node, servers = self._node, self._state.cluster.servers(self._node.datacenter)
+        if len(servers) != 1 or node not in self._state.syncing:
+            return False
+        dropped = network.dropped.get((node.rule_name, servers[0].rule_name), ())
+        return GOSSIP in dropped and asked_at <= node.running_since + SERVER_WITHOUT_GOSSIP_S
 
     def poll(self):
         node = self._node
@@ -115,7 +134,8 @@ class PeerAnswers:
         for host, protocol, asked_at, answered_at in due:
             healthy_since = max(self._returned_since.get(host, inf), host.running_since)
             is_known = healthy_since <= asked_at - MISSING_MEMBER_S
-            if is_known and found_at <= asked_at and host in self._in_reach and host.is_running:
+            stays = host.is_running and host.process not in self._state.leaving
+            if is_known and found_at <= asked_at and host in self._in_reach and stays:
                 text = f"{self._node} omitted {host} over {protocol} at {answered_at:.1f} s"
                 self._state.report("whole-answer", f"{text}, just after its start")
 

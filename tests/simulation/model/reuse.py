@@ -54,6 +54,7 @@ class ReuseSteps(PartitionSteps):
         if duplicate and duplicate.is_running:
             self._check_name_holder(node)
             getattr(duplicate, how)()
+            self._state.duplicate_ended_at[duplicate.rule_name] = self._cluster.now
             self._check_name_holder(node)
         if duplicate:
             # If the duplicate has taken the name, it keeps it until it is declared failed.

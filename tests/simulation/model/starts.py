@@ -7,8 +7,10 @@ it. These requests therefore overlap, and continue in the background during the 
 """
 
 from functools import partial
+from math import inf
 
 from tests.simulation.clients import Query
+from tests.simulation.kernel.network import EVERYTHING, SYNC_S, network
 from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.model import discovery, revocation
 from tests.simulation.model.peer_answers import PeerAnswers
@@ -18,6 +20,12 @@ PAUSE_S_MAX = 1.0
 """Below the two seconds for which DNS waits, so that a query is waiting when the sync ends."""
 WATCH_S = 25
 """How long an agent is asked if it does not sync."""
+FAIL_PEER_S = 17
+"""How long an agent that is cut off during its first sync needs to declare each peer failed.
+
+See "A starting agent fails lookups, even for its own services" in
+known-issues.md#faults-that-end-by-themselves
+"""
 
 
 class StartWatch:
@@ -30,6 +38,7 @@ class StartWatch:
         self._pending = {}
         """For each request in progress, the function that checks its response."""
         self._peer_answers = PeerAnswers(state, node)
+        self._was_in_reach = False
         state.note_start(node)
         scheduler.after(0, self._poll)
 
@@ -40,6 +49,10 @@ class StartWatch:
                 request.cancel()
             self._peer_answers.close()
             return
+        if node.sync_s > SYNC_S and not node.is_listening():
+            # Its waits begin once a slow disk has let it start.
+            node.running_since, self._ends_at = now, now + WATCH_S
+        self._excuse_stalled_sync()
         self._peer_answers.poll()
         for request in [one for one in self._pending if one.is_done()]:
             self._pending.pop(request)(request.wait())
@@ -48,6 +61,20 @@ class StartWatch:
             self._asks_at = now + self._pause_s
             self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
         scheduler.after(POLL_S if node.is_listening() else 0.002, self._poll)
+
+    def _excuse_stalled_sync(self):
+        """Allow errors if the agent is cut off after its start, or is a server that cannot send."""
+        state, node = self._state, self._node
+        peers = set(state.cluster.agents(node.datacenter)) - {node}
+        if not all(network.is_cut(node, peer) for peer in peers):
+            self._was_in_reach = True
+            return
+        incoming = (network.dropped.get((peer.rule_name, node.rule_name), ()) for peer in peers)
+        hears = any(EVERYTHING not in dropped for dropped in incoming)
+        if self._was_in_reach or (node.is_server and hears):
+            has_firewall = any(node.rule_name in link for link in network.firewall)
+            limit_s = inf if has_firewall else FAIL_PEER_S * len(peers)
+            state.stalled_until.setdefault(node.process, state.awake_s + limit_s)
 
     def _ask(self):
         state, node = self._state, self._node

@@ -5,6 +5,7 @@ from math import inf
 from typing import NamedTuple
 
 from tests.simulation.kernel.network import network
+from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.log import logger
 from tests.simulation.model.records import KINDS, Kind
 
@@ -84,6 +85,17 @@ class State:
         """The former names of renamed agents."""
         self.withdrawn = set()
         """The lookups that the schedule has withdrawn an instance from since they answered."""
+        self.leaving = set()
+        """The agent processes that have begun to leave, and so to withdraw their instances."""
+        self.short_until = {}
+        """Until when the manual admits short answers from each starting agent."""
+        self.stalled_until = {}
+        """Until when each agent process that was cut off during its first sync may fail.
+
+        The times are values of `awake_s`.
+        """
+        self.duplicate_ended_at = {}
+        """When each duplicate stopped, by its name in the rules of a firewall."""
         self.narrow_tokens = {}
         """With ACLs, the secret of the token that `discovery.py` uses in each datacenter."""
         self.issued_token = self.revoked_token = None
@@ -170,6 +182,11 @@ class State:
         return [kind for kind in KINDS.values() if self.cluster.security or not kind.needs_acls]
 
     @property
+    def awake_s(self):
+        """The current time without the clock jumps, in which no agent runs."""
+        return scheduler.now - scheduler.skipped_s
+
+    @property
     def quiet_s(self):
         """The time since a fault began or ended."""
         return self.cluster.now - self.last_event_at
@@ -202,6 +219,8 @@ class State:
 
     def withdraw(self, node, name=None):
         """Note that a host has withdrawn its registered service `name`, or all of them."""
+        if name is None:
+            self.leaving.add(node.process)
         for record, values in self.values.items():
             is_service = record.kind is KINDS["service"] and record.owner is node
             if is_service and name in (None, record.name) and values.recent != {None}:

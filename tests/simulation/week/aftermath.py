@@ -7,6 +7,8 @@ from tests.simulation.log import logger
 
 WITHDRAWN_S = 700
 """A client counts as asking for up to 11 minutes: monitoring.md#what-counts-as-an-outage"""
+FLAPPING_S = 600
+"""See "A check is flapping" and "A service whose hosts all flap" in monitoring.md#problems"""
 SETTLE_S = 120
 TRAFFIC_WINDOW_S = 20
 TRAFFIC_GROWTH_MAX = 1.25
@@ -35,17 +37,19 @@ def check_traffic(site, idle_rate):
 
 def check_doctor(site):
     cluster, started_at = site.cluster, site.cluster.now
-    # A host that goes down twice without leaving or maintenance is flapping for ten minutes:
-    # docs/discovery/web-ui.md#problems
-    rebooted = tuple(f"flapping {name}:" for name, count in site.reboots.items() if count > 1)
-    while problems := [
-        f"{text} (on {node})"
-        for node in cluster.nodes
-        for text in _problems(node)
-        if not text.startswith(rebooted)
-    ]:
+    # A host that goes down twice without leaving or maintenance is flapping, and so is a service
+    # that runs only on such hosts.
+    hosts = {name for name, count in site.reboots.items() if count > 1}
+    steady = {one.service for one in site.instances if one.node.node_name not in hosts}
+    services = {one.service for one in site.instances} - steady
+    flapping = tuple(f"flapping {name}:" for name in hosts | services)
+    while problems := [f"{text} (on {node})" for node in cluster.nodes for text in _problems(node)]:
         for problem in problems:
-            limit_s = WITHDRAWN_S if problem.startswith("withdrawn ") else SETTLE_S
+            limit_s = SETTLE_S
+            if problem.startswith("withdrawn "):
+                limit_s = WITHDRAWN_S
+            elif problem.startswith(flapping):
+                limit_s = FLAPPING_S
             if cluster.now - started_at > limit_s:
                 site.report("doctor-is-quiet", problem)
                 return
