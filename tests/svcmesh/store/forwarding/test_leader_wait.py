@@ -69,6 +69,18 @@ def test_slow_attempts_to_reach_a_known_leader_restart_the_wait_only_once(monkey
     asyncio.run(scenario())
 
 
+def test_quick_retries_leave_the_restart_for_the_next_election(monkeypatch):
+    async def scenario() -> None:
+        now = 100.0
+        monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now)
+        policy = LeaderWaitPolicy(has_leader=lambda: True)
+        for pause_s in (0, 0.1, 0.1, 2 * ELECTION_S):
+            now += pause_s
+            assert policy.should_retry()
+
+    asyncio.run(scenario())
+
+
 def test_retry_eventually_raises_no_leader_error() -> None:
     async def no_leader() -> None:
         raise NoLeaderError
