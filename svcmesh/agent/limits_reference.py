@@ -147,8 +147,8 @@ agents at once | agents can miss events | `gossip.dropped` |
 | Failed hosts that an agent saves, or copies from other agents | {FAILED_MAX:,} \
 | the oldest are omitted | |
 | Lost hosts whose addresses an agent saves and redials, also after `reconnect_timeout` \
-| {SerfConfig().lost_peers_max:,} | when the next host fails, the earliest entries are forgotten. \
-A restart adds all former peers, beginning with the live ones | |
+| {SerfConfig().lost_peers_max:,} | the oldest are forgotten when the next host fails. \
+After a restart, peers that were alive and have not been found again count as the oldest | |
 | Removed hosts that an agent remembers | {REMOVALS_MAX:,} | the oldest are forgotten | |
 | Incoming gossip connections | {STREAMS_MAX} | connection closed | `gossip.dropped` |
 | DNS query | {format_size(QUERY_BYTES_MAX)} | FORMERR | `dns.rejected` `oversized` |
