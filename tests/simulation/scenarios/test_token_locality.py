@@ -94,10 +94,12 @@ def test_deleting_an_auth_method_in_a_secondary_keeps_the_tokens_of_the_primarys
 
 def test_only_server_without_its_agent_token_is_not_told_to_join_again(cluster):
     s1, c1 = cluster.start("s1 c1", secure=True)
-    for node, should_join in (s1, False), (c1, True):
+    for node, may_lack_servers in (s1, False), (c1, True):
         node.put("agent/token/agent", {"Token": "deleted"})
         text = node.http("GET", "agent/doctor").text
-        assert ("set-agent-token agent" in text, "join again" in text) == (True, should_join)
+        assert "set-agent-token agent" in text
+        assert "join again" not in text
+        assert ("Replace a deleted agent token" in text) == may_lack_servers
 
 
 @pytest.mark.parametrize("name", ["c1", "s2"])
@@ -117,9 +119,10 @@ def test_first_advice_for_a_deleted_agent_token_repairs_the_host_without_a_resta
     server.delete(f"acl/token/{set_new_token()['AccessorID']}")
     cluster.wait_until(lambda: "set-agent-token" in advice(), within_s=90)
     text = advice()
-    assert text.index("token create") < text.index("set-agent-token") < text.index("Stop the agent")
-    for phrase in "create -local", "-policy-name", "Rename svcmesh.hcl", "-server on a server":
+    assert text.index("token create") < text.index("set-agent-token") < text.index("continue with")
+    for phrase in "create -local", "-policy-name":
         assert phrase in text
+    assert "Stop the agent" not in text
 
     set_new_token()
     cluster.wait_until(lambda: not advice(), within_s=90)
