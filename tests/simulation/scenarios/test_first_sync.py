@@ -6,7 +6,7 @@ import pytest
 
 from tests.simulation.clients import SERVFAIL
 from tests.simulation.cluster import GOSSIP
-from tests.simulation.kernel.network import TCP
+from tests.simulation.kernel.network import TCP, Connections
 
 slow = pytest.mark.slow
 WEB = {"services": [{"name": "web", "port": 80}]}
@@ -101,7 +101,8 @@ def test_restarted_agent_that_has_heard_of_most_members_still_waits_for_a_member
     restarted.kill()
     cluster.isolate(restarted, traffic=TCP)
     restarted.start()
-    for _ in range(2):
+    # A pause does not always cause a suspicion.
+    for _ in range(4):
         for talker in talkers:
             if talker.name not in restarted.members():
                 talker.pause()
@@ -132,5 +133,7 @@ def test_search_passes_over_a_namesake_in_another_cluster(cluster):
     cluster.advance(1)
     cluster.heal()
     cluster.cut(s1, c2)
+    # A replaced server that dials its former client may take it over. Only the search is tested.
+    cluster.drop(s1, c1, Connections(GOSSIP))
     cluster.wait_until(lambda: c1.members() == ["c1", "c2"], within_s=3)
     assert s1.members() == ["s1"]
