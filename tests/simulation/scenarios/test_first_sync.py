@@ -133,7 +133,7 @@ def test_search_passes_over_a_namesake_in_another_cluster(cluster):
     cluster.advance(1)
     cluster.heal()
     cluster.cut(s1, c2)
-    # A replaced server that dials its former client may take it over. Only the search is tested.
+    # Only the client may dial. See "The only server was wiped" in the limits of the first sync.
     cluster.drop(s1, c1, Connections(GOSSIP))
     cluster.wait_until(lambda: c1.members() == ["c1", "c2"], within_s=3)
     assert s1.members() == ["s1"]
