@@ -118,7 +118,7 @@ def test_restarted_agent_that_has_heard_of_most_members_still_waits_for_a_member
 
 
 @slow
-def test_search_passes_over_a_namesake_in_another_cluster(cluster):
+def test_restarted_client_ignores_a_former_peer_that_is_now_in_another_cluster(cluster):
     s1, c1, c2 = cluster.start("s1 c1 c2", **WEB)
     cluster.advance(3)
     for node in c1, s1:
