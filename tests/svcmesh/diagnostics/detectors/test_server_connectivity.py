@@ -1,6 +1,7 @@
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.detectors.server_connectivity import contact_problems
+from svcmesh.net.rpc.security import UNKNOWN_TOKEN
 from svcmesh.store.server_connectivity import CLOSED, SILENT
 
 ALL = ResultFilter(EVERYTHING)
@@ -21,6 +22,12 @@ def test_not_yet_valid_certificate_suggests_checking_the_clock() -> None:
     (problem,) = contact_problems({"batch": "not-yet-valid"}, ALL)
     assert "by its clock, the servers' certificates are not valid yet" in problem.text
     assert problem.advice.startswith("Check its clock")
+
+
+def test_agent_that_is_cut_off_by_a_deleted_token_is_told_to_join_again() -> None:
+    (problem,) = contact_problems({"batch": UNKNOWN_TOKEN}, ALL)
+    for phrase in "join again", "Stop the agent", "Rename svcmesh.hcl", "-server on a server":
+        assert phrase in problem.advice
 
 
 def test_agents_with_same_reason_are_one_problem_with_readable_names() -> None:
