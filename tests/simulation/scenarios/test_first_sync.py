@@ -133,7 +133,8 @@ def test_restarted_client_ignores_a_former_peer_that_is_now_in_another_cluster(c
     cluster.advance(1)
     cluster.heal()
     cluster.cut(s1, c2)
-    # Only the client may dial. See "The only server was wiped" in the limits of the first sync.
+    # If s1 connected to c1 first, c1 would join the new cluster. See "The only server was wiped"
+    # in catalog-guarantees.md#limits-of-the-first-sync
     cluster.drop(s1, c1, Connections(GOSSIP))
     cluster.wait_until(lambda: c1.members() == ["c1", "c2"], within_s=3)
     assert s1.members() == ["s1"]

@@ -24,7 +24,7 @@ def test_not_yet_valid_certificate_suggests_checking_the_clock() -> None:
     assert problem.advice.startswith("Check its clock")
 
 
-def test_agent_that_is_cut_off_by_a_deleted_token_is_told_to_join_again() -> None:
+def test_deleted_agent_token_suggests_joining_again() -> None:
     (problem,) = contact_problems({"batch": UNKNOWN_TOKEN}, ALL)
     for phrase in "join again", "Stop the agent", "Rename svcmesh.hcl", "-server on a server":
         assert phrase in problem.advice
