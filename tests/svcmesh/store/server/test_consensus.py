@@ -18,7 +18,7 @@ from svcmesh.raft.cluster_meta import ClusterHeader, ClusterId
 from svcmesh.raft.codec import pack_message, unpack_message_untrusted
 from svcmesh.raft.config import RaftConfig
 from svcmesh.raft.effects import Role, SendSnapshot
-from svcmesh.raft.messages import Message
+from svcmesh.raft.messages import AppendRequest, Message, ReadReply, ReadRequest
 from svcmesh.raft.types import (
     HardState,
     LogEntry,
@@ -30,7 +30,7 @@ from svcmesh.raft.types import (
 from svcmesh.store.log import disk as log_disk
 from svcmesh.store.log import snapshots, writer
 from svcmesh.store.log.disk import MemoryDisk, RaftDisk
-from svcmesh.store.server import applying, proposals
+from svcmesh.store.server import applying, proposals, read_index
 from svcmesh.store.server.consensus import Consensus, NoLeaderError
 from tests.support.builders import new_consensus
 from tests.support.patience import until
@@ -90,6 +90,7 @@ class Network:
     def __init__(self) -> None:
         self.servers: dict[ServerId, Consensus] = {}
         self.cut: set[ServerId] = set()
+        self.loses: Callable[[Message], bool] = lambda _: False
 
     def link(self, sender: ServerId) -> "Link":
         return Link(self, sender)
@@ -103,6 +104,8 @@ class Link:
         self._network, self._sender = network, sender
 
     def send(self, to: ServerId, message: Message, header: ClusterHeader | None) -> None:
+        if self._network.loses(message):
+            return
         packed = pack_message(message)
         asyncio.get_running_loop().call_soon(self._deliver, to, packed, header)
 
@@ -219,6 +222,73 @@ def test_restarted_server_catches_up_only_with_a_leader_and_stays_so(tmp_path: P
             await servers.stop(IDS[1])
             await until(lambda: restarted.leader is None)
             assert restarted.has_caught_up
+
+    asyncio.run(main())
+
+
+def test_later_read_shows_that_a_server_has_caught_up_if_its_first_is_lost(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with group(tmp_path, STEADY) as servers:
+            await propose(await servers.grow(), put("k", 1))
+            await servers.stop(IDS[1])
+            lost = []
+
+            def loses_every_read(message: Message) -> bool:
+                if isinstance(message, ReadRequest):
+                    lost.append(message)
+                return isinstance(message, ReadRequest)
+
+            servers.network.loses = loses_every_read
+            restarted = servers.start(IDS[1])
+            await until(lambda: bool(lost))
+            with pytest.raises(NoLeaderError):
+                await restarted.barrier()
+            assert not restarted.has_caught_up
+
+            # Only new requests arrive from now on, and resent ones are lost again.
+            servers.network.loses = lambda message: message in lost
+            monkeypatch.setattr(read_index, "FOLLOWER_TIMEOUT_S", 30)  # The machine may be busy.
+            await restarted.barrier()
+            assert restarted.has_caught_up
+            assert servers.machines[IDS[1]].values == {"k": 1}
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("event", ["reset", "leader change"])
+def test_outdated_read_does_not_show_that_a_server_has_caught_up(tmp_path: Path, event) -> None:
+    async def main() -> None:
+        async with group(tmp_path, STEADY) as servers:
+            leader = await servers.grow()
+            await servers.stop(IDS[1])
+            await propose(leader, put("k", 1))
+            replies = []
+
+            def loses_entries(message: Message) -> bool:
+                if isinstance(message, ReadReply):
+                    replies.append(message)
+                return isinstance(message, AppendRequest)
+
+            # The read gets its reply, and then waits for the entry that the server has missed.
+            servers.network.loses = loses_entries
+            restarted = servers.start(IDS[1])
+            await until(lambda: bool(replies))
+
+            servers.network.loses = lambda message: isinstance(message, AppendRequest | ReadRequest)
+            if event == "reset":
+                await restarted.start_over()
+            else:
+                assert leader.transfer(IDS[2])
+                await until(lambda: restarted.leader == IDS[2])
+                leader = servers.network.servers[IDS[2]]
+
+            servers.network.loses = lambda message: isinstance(message, ReadRequest)
+            await propose(leader, put("k", 2))
+            await until(lambda: servers.machines[IDS[1]].values == {"k": 2})
+            await propose(leader, put("k", 3))
+            assert not restarted.has_caught_up
 
     asyncio.run(main())
 
