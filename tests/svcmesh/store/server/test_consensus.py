@@ -18,7 +18,7 @@ from svcmesh.raft.cluster_meta import ClusterHeader, ClusterId
 from svcmesh.raft.codec import pack_message, unpack_message_untrusted
 from svcmesh.raft.config import RaftConfig
 from svcmesh.raft.effects import Role, SendSnapshot
-from svcmesh.raft.messages import AppendRequest, Message, ReadReply, ReadRequest
+from svcmesh.raft.messages import AppendRequest, Message, ReadRequest
 from svcmesh.raft.types import (
     HardState,
     LogEntry,
@@ -264,21 +264,18 @@ def test_outdated_read_does_not_show_that_a_server_has_caught_up(tmp_path: Path,
             leader = await servers.grow()
             await servers.stop(IDS[1])
             await propose(leader, put("k", 1))
-            replies = []
-
-            def loses_entries(message: Message) -> bool:
-                if isinstance(message, ReadReply):
-                    replies.append(message)
-                return isinstance(message, AppendRequest)
 
             # The read gets its reply, and then waits for the entry that the server has missed.
-            servers.network.loses = loses_entries
+            servers.network.loses = lambda message: isinstance(message, AppendRequest)
             restarted = servers.start(IDS[1])
-            await until(lambda: bool(replies))
+            await until(lambda: bool(restarted._applier._waiting))
 
             servers.network.loses = lambda message: isinstance(message, AppendRequest | ReadRequest)
             if event == "reset":
                 await restarted.start_over()
+                # The read can also finish in the same event loop iteration as the reset.
+                ((_, read),) = restarted._applier._waiting
+                read.set_result(None)
             else:
                 assert leader.transfer(IDS[2])
                 await until(lambda: restarted.leader == IDS[2])
