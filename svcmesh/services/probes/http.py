@@ -2,33 +2,20 @@
 
 from typing import ClassVar
 
-from msgspec import Struct, field
-
 from svcmesh.lib.redaction import redact_url
 from svcmesh.services.probes.addresses import address_problem
 from svcmesh.services.probes.errors import ProbeError
-from svcmesh.services.probes.kind import Header, ProbeContext, ProbeResult
+from svcmesh.services.probes.http_options import HttpOptions
+from svcmesh.services.probes.kind import ProbeContext, ProbeResult
 
 
-class HttpProbe(Struct, frozen=True):
+class HttpProbe(HttpOptions, frozen=True):
     """An HTTP check. Status 2xx is passing, 429 is warning, and anything else is critical."""
 
     TYPE: ClassVar = "http"
     RUNS_COMMANDS: ClassVar = False
 
-    url: str = field(name="HTTP")
-    method: str = field(default="GET", name="Method")
-    header: Header = field(default=(), name="Header")
-    body: str = field(default="", name="Body")
-    tls_server_name: str = field(default="", name="TLSServerName")
-    """If empty, the host of the URL is used."""
-    tls_skip_verify: bool = field(default=False, name="TLSSkipVerify")
-    disables_redirects: bool = field(default=False, name="DisableRedirects")
-    passing_codes: tuple[int, ...] = field(default=(), name="PassingStatusCodes")
-    """The status codes that pass. If empty, any 2xx code does."""
-
     async def probe(self, context: ProbeContext) -> ProbeResult:
-        # That module imports this class for its annotations, so the two import each other.
         from svcmesh.services.probes.http_exchange import probe_http
 
         return await probe_http(self, context)

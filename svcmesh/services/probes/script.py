@@ -32,7 +32,7 @@ class ScriptProbe(Struct, frozen=True):
         from svcmesh.services.probes.script_process import run_script
 
         try:
-            code, total = await run_script(self, context)
+            code, total = await run_script(self, self.args, context)
         except (OSError, ValueError) as error:
             raise ProbeError(with_sandbox_hint(_start_failure(self.args[0], error))) from error
         if code in _NOT_EXECUTED and await in_thread(partial(_has_crlf_shebang, self.args[0])):

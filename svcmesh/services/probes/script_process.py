@@ -15,8 +15,7 @@ from typing import BinaryIO, Final
 from svcmesh.lib.loop.children import KILL_WAIT_S, managed_child, read_tail, require_children
 from svcmesh.lib.loop.threads import ThreadLimitError, in_thread
 from svcmesh.lib.process_groups import kill_session
-from svcmesh.services.probes.kind import Probe, ProbeContext
-from svcmesh.services.probes.script import ScriptProbe
+from svcmesh.services.probes.kind import Probe, ProbeContext, Texts
 from svcmesh.services.probes.unfinished import UnfinishedCommands
 
 DISCARD_BYTES: Final = 256 * 1024
@@ -24,7 +23,7 @@ DISCARD_PAUSE_S: Final = 0.05
 """Keeps a leftover process that prints endlessly from using up the agent's CPU time."""
 
 
-async def run_script(probe: ScriptProbe, context: ProbeContext) -> tuple[int, int]:
+async def run_script(probe: Probe, args: Texts, context: ProbeContext) -> tuple[int, int]:
     """Run a command, and return its exit code and the size of its output in bytes.
 
     The end of the output is in `context.partial_output`.
@@ -37,7 +36,7 @@ async def run_script(probe: ScriptProbe, context: ProbeContext) -> tuple[int, in
     await commands.wait_for(probe, tail)
     async with (
         _output_pipe(probe, commands) as (reader, writer),
-        managed_child(probe.args, stdin=DEVNULL, stdout=writer, stderr=writer) as process,
+        managed_child(args, stdin=DEVNULL, stdout=writer, stderr=writer) as process,
     ):
         writer.close()
         try:
