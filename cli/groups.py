@@ -12,7 +12,8 @@ from svcmesh.lib.loop.gc_tuning import freezing_new_objects
 
 from .arguments import Arguments
 from .errors import CommandError, did_you_mean
-from .flags import HELP_FLAGS, Flag, GoCommand, command
+from .flag_type import Flag
+from .flags import HELP_FLAGS, GoCommand, command
 from .output import echo
 
 UNKNOWN_COMMAND_STATUS: Final = 127

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from .examples import example_of
-from .flags import HTTP_OPTIONS, Flag, GoCommand
+from .flag_type import HTTP_OPTIONS, Flag
 from .manual import expand_manual_paths
 
 TEXT_WIDTH: Final = 72
@@ -18,14 +18,16 @@ TABLE_WIDTH: Final = 80
 MORE_ON_SHARED_FLAGS: Final = "  Details: docs/reference/cli.md"
 
 
-def command_help(command: GoCommand, path: str) -> str:
+def command_help(
+    path: str, usage: str, docstring: str, sections: Mapping[str, Sequence[Flag]]
+) -> str:
     """Return a command's usage, description, examples, own flags and shared flags."""
-    description = expand_manual_paths(inspect.cleandoc(command.help or ""))
-    parts = [f"Usage: {command.usage(path)}"]
+    description = expand_manual_paths(inspect.cleandoc(docstring))
+    parts = [f"Usage: {usage}"]
     parts += [_fill(paragraph, "  ") for paragraph in description.split("\n\n")]
     if example := example_of(path):
         parts += ["Example", textwrap.indent(example, "  ")]
-    for title, flags in command.sections().items():
+    for title, flags in sections.items():
         parts.append(title)
         if title == HTTP_OPTIONS:
             parts += ["\n".join(_brief_rows(flags)), expand_manual_paths(MORE_ON_SHARED_FLAGS)]

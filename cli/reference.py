@@ -16,7 +16,8 @@ import click
 from svcmesh.config.settings.agent import SETTINGS
 
 from .examples import example_of
-from .flags import COMMAND_OPTIONS, HTTP_OPTIONS, Flag, GoCommand
+from .flag_type import COMMAND_OPTIONS, HTTP_OPTIONS, Flag
+from .flags import GoCommand
 from .groups import LazyGroup
 from .root import ROOT
 

@@ -9,7 +9,7 @@ import click
 from svcmesh.lib.phrases import replace_unprintable
 
 from .errors import CommandError
-from .flags import Flag
+from .flag_type import Flag
 from .output import print_raw, uses_color
 
 FORMATS: Final = ("pretty", "json")

@@ -5,7 +5,8 @@ from svcmesh.lib.golang.urls import path_segment
 
 from ..client import CLIENT, Client, failing, get_agent_self
 from ..errors import CommandError, FlagError
-from ..flags import HTTP_OPTIONS, command, flag, reject_empty
+from ..flag_type import HTTP_OPTIONS
+from ..flags import command, flag, reject_empty
 from ..output import echo
 
 

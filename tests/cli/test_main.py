@@ -14,7 +14,7 @@ from pathlib import Path
 import click
 import pytest
 
-from cli.flags import HTTP_OPTIONS, Flag
+from cli.flag_type import HTTP_OPTIONS, Flag
 from cli.groups import LazyGroup
 from cli.root import ROOT
 from svcmesh import __version__

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from ...client import Json
-from ...flags import HIDDEN, Flag, FlagKind
+from ...flag_type import HIDDEN, Flag, FlagKind
 from ...groups import Lazy, LazyGroup
 
 Lines = Iterable[tuple[str, str]]

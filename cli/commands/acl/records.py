@@ -10,7 +10,8 @@ from svcmesh.lib.golang.urls import path_segment
 
 from ...client import READ_FLAGS, Json, client_from_flags, failing
 from ...errors import ApiError, CommandError
-from ...flags import Flag, FlagGroup
+from ...flag_type import Flag
+from ...flags import FlagGroup
 from ...output import echo, echo_lines
 from ...tables import FORMAT, print_json
 from .kinds import GRANT_FIELDS, POLICY, ROLE, TOKEN, Lines, RecordKind

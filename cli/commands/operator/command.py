@@ -8,7 +8,8 @@ from svcmesh.lib.golang.formats import parse_bool, parse_duration, parse_uint
 from ...arguments import IGNORED
 from ...client import CLIENT, READER, Client, Json, NotFoundError, failing
 from ...errors import ApiError, CommandError, FlagError
-from ...flags import Flag, flag
+from ...flag_type import Flag
+from ...flags import flag
 from ...groups import Lazy, LazyGroup
 from ...interruptions import may_still_complete
 from ...output import echo
