@@ -8,7 +8,7 @@ import pytest
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, Resource, Rule
 from svcmesh.acl.default_policy import DefaultPolicy
 from svcmesh.acl.records import Policy, Token
-from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
+from svcmesh.acl.resolver import AclUnavailableError
 from svcmesh.acl.token_cache import ResolveToken, pack_rules
 from svcmesh.acl.token_replica import FILE
 from svcmesh.acl.token_sync import PollTokens
@@ -30,7 +30,7 @@ def authorizer(configured, *reports, rules=()):
     policy = DefaultPolicy(configured)
     for report in reports:
         policy.observe(report)
-    return policy.apply_to(ResolvedToken("a", Authorizer(rules))).authorizer
+    return Authorizer(rules, default=policy.access)
 
 
 def may_register(token, service="db"):
