@@ -85,8 +85,8 @@ def unpack_query_untrusted(packed: PackedQuery) -> QueryRecord:
 
 
 def pack_rows(rows: Iterable[ServiceRow]) -> Iterator[Packed]:
-    """Lazily encode service instances, each with its node and checks."""
-    return map(_pack_row, rows)
+    """Lazily encode service instances, each with its node and checks. Skip removed nodes."""
+    return (_pack_row(row) for row in rows if row.node.is_shown)
 
 
 def unpack_rows_untrusted(packed: PackedRows) -> Iterator[ServiceRow]:
