@@ -74,7 +74,7 @@ def fetch_entries(client: Client, name: ServiceName, *, only_passing: bool) -> l
     """List the instances of a name's service that the caller's token can read."""
     kind = "connect" if name.service.startswith(CONNECT) else "service"
     path = f"/v1/health/{kind}/{path_segment(name.service.removeprefix(CONNECT))}"
-    query = [*datacenter_query(name), ("uncounted", "")]
+    query = [*datacenter_query(name), ("uncounted", ""), ("local-view", "")]
     listed = client.read(path, query, timeout_s=REMOTE_TIMEOUT_S).value
     return [_entry(one, name.tag, only_passing) for one in listed]
 
