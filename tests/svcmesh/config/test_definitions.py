@@ -14,7 +14,7 @@ def test_repeated_service_blocks_are_all_registered(write: Write) -> None:
     assert [service.name for service in load(path).services] == ["a", "b", "c"]
 
 
-def test_script_watches_require_scripts_to_be_enabled(write: Write) -> None:
+def test_watches_with_commands_need_no_setting(write: Write) -> None:
     text = """
         watches = [
           { type = "key" key = "a/b" args = ["/bin/notify", "x"] },
@@ -23,23 +23,22 @@ def test_script_watches_require_scripts_to_be_enabled(write: Write) -> None:
             http_handler_config { path = "http://127.0.0.1/" timeout = "5s" header { a = ["b"] } } }
         ]
     """
-    path = write("1.hcl", text)
-    first, second, third = load(path, enable_local_script_checks=True).watches
+    config = load(write("1.hcl", text))
+    first, second, third = config.watches
     assert (first.request.path, first.handler) == (
         "/v1/kv/a/b", ScriptHandler(("/bin/notify", "x")),
     )  # fmt: skip
     assert second.request.query == (("tag", "blue"), ("dc", "dc2"))
     assert second.handler == ScriptHandler(("/bin/sh", "-c", "a $1"))
     assert third.handler == HttpHandler("http://127.0.0.1/", header=(("a", ("b",)),), timeout_s=5.0)
-    without = load(path)
-    assert [one.type for one in without.watches] == ["checks"]
-    assert "without enable_local_script_checks" in without.warnings[0]
+    assert config.warnings == ()
+    assert not (config.enable_script_checks or config.enable_local_script_checks)
 
 
 @pytest.mark.parametrize(("is_stale", "query"), [(True, (("stale", "true"),)), (False, ())])
 def test_watch_can_allow_stale_reads(write: Write, is_stale: bool, query: object) -> None:
     watch = {"type": "key", "key": "a", "stale": is_stale, "args": ["x"]}
-    config = load(write("1.json", {"watches": [watch]}), enable_local_script_checks=True)
+    config = load(write("1.json", {"watches": [watch]}))
     assert config.watches[0].request.query == query
 
 
