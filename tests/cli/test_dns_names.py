@@ -42,6 +42,14 @@ def test_default_domains_apply_without_permission_to_read_the_agent(run, api):
     assert run("why", "n7.node.consul").out.startswith("n7 has failed")
 
 
+@pytest.mark.parametrize("domain", ["svcmesh", "corp", "consul"])
+def test_alt_domain_adds_to_the_default_domains(run, api, domain):
+    settings = {"DNSDomain": "svcmesh.", "DNSAltDomain": "corp."}
+    api.answer("/v1/agent/self", {"DebugConfig": settings})
+    api.answer("/v1/agent/why/n7", FOUND)
+    assert run("why", f"n7.node.{domain}").out.startswith("n7 has failed")
+
+
 def test_node_in_another_datacenter_is_not_explained_with_a_local_one(run):
     result = run("why", "n7.node.dc2.corp")
     assert (result.status, "is in the datacenter dc2" in result.err) == (1, True)

@@ -158,8 +158,11 @@ def test_a_zone_transfer_is_not_implemented(client: Client, type_: str) -> None:
 def test_one_domain_may_be_inside_the_other() -> None:
     directory = FakeDirectory()
     directory.add_instance(directory.add_node("n1", "10.0.0.1"), "web", 80)
-    client = Client(directory, DnsConfig(domain="example.com", alt_domain="mesh.Example.COM."))
-    for domain in ("mesh.example.com", "example.com"):
+    config = DnsConfig(
+        domain="example.com", alt_domain="mesh.Example.COM.", extra_domains=("a.mesh.example.com",)
+    )
+    client = Client(directory, config)
+    for domain in ("a.mesh.example.com", "mesh.example.com", "example.com"):
         assert client.ask(f"web.service.{domain}", "SRV").answer == [
             f"web.service.{domain}. 0 IN SRV 1 1 80 n1.node.dc1.{domain}."
         ]

@@ -249,6 +249,8 @@ _A_QUERY = bytes.fromhex("123401000001000000000000") + (
         {"domain": "."},
         {"domain": "a..b"},
         {"alt_domain": "x" * 64},
+        {"extra_domains": ("",)},
+        {"extra_domains": "corp"},
         {"node_ttl_s": -1},
         {"service_ttl_s": {"*": 2**31}},
         {"udp_answer_limit": -1},

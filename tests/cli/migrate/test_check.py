@@ -136,13 +136,14 @@ def test_alt_domain_from_the_consul_command_line_is_kept(
 
 def test_blocking_problem_exits_with_1(run: Run, api: StubApi, files: Path, tmp_path: Path) -> None:
     write_consul_dir(tmp_path / "consul", services=(WORKER, SIDECAR))
-    (files / "more.hcl").write_text('alt_domain = "example.org"')
+    (files / "more.hcl").write_text('service { name = "a b" }')
     result = run("migrate", "check", f"-http-addr={api.address}", f"-config-dir={files}")
     assert result.status == 1
     unasked, first, differently = result.out.split("\n\n")[:3]
     assert "CONSUL_HTTP_TOKEN:\n  Unexpected response code: 404" in unasked
     assert 'service "side-sidecar-proxy": sidecars need ports.grpc' in first
-    assert 'set domain = "consul"' in differently
+    assert differently.startswith("Change in the svcmesh configuration")
+    assert "not be discoverable via DNS" in differently
     assert "`svcmesh connect envoy -proxy-id=side-sidecar-proxy`" in result.out
 
 
