@@ -105,6 +105,15 @@ def test_removal_without_a_stated_reason_is_judged_by_what_preceded_it(before, h
     assert (entry.has_failed, entry.text, entry.lost_tags) == (has_failed, text, ("blue",))
 
 
+@pytest.mark.parametrize("hidden_s", [1, 60])
+def test_records_that_arrive_after_their_node_has_gone_do_not_change_the_reason(hidden_s):
+    history = History(DOWN, LEFT, delete(WEB))
+    removal = history.last_of()
+    history.run(1, put(WEB), hidden_s, delete(WEB))
+    assert removal.has_failed
+    assert history.last_of() == removal
+
+
 @pytest.mark.parametrize(
     ("between", "text"),
     [
