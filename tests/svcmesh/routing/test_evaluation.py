@@ -137,7 +137,7 @@ def test_all_targets_of_a_stage_are_fetched_at_the_same_time():
 
 
 def test_list_of_datacenters_matters_only_with_nearest_n():
-    source = Source({}, Unreachable())
+    source = Source({}, OtherDatacenters(is_complete=False))
     assert decide(source) == ("none", [])
     assert decide(source, NearestN=1) == ("unreachable", [])
 
