@@ -122,6 +122,16 @@ def test_headline_says_that_a_failover_answers_for_a_service_that_is_down(cluste
     assert headline == "web is down: crashed; db is down too; a failover answers for web"
 
 
+def test_headline_claims_no_failover_while_a_name_with_a_tag_fails(cluster):
+    (s1,) = cluster.start("s1")
+    s1.register("web", 80, Tags=["blue"])
+    s1.register("spare", 81)
+    s1.put("routing/web", {"Targets": [{"Name": "web", "Weight": 1}], "Failover": ["spare"]})
+    s1.put("agent/check/fail/service:web?note=crashed")
+    assert "a failover answers" in ask(cluster, s1, "web.service")[0]
+    assert ask(cluster, s1, "blue.web.service")[0] == "web is down: crashed"
+
+
 def test_outage_in_a_removed_datacenter_names_that_datacenter(cluster):
     s1, t1 = cluster.start("s1 t1")
     t1.register("db", 5432)
