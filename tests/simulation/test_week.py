@@ -57,3 +57,20 @@ def test_traffic_that_does_not_return_to_idle_violates_an_invariant(cluster):
     send_event()
     aftermath.check_traffic(site, idle_rate)
     assert site.violations.keys() == {"traffic-is-idle"}
+
+
+@pytest.mark.parametrize(
+    ("refusal", "is_allowed"),
+    [("100 s1", True), ("50 s1", False), ("100 s2", False)],
+    ids=["in the period", "before the period", "on another agent"],
+)
+def test_count_of_denials_is_allowed_only_after_an_agent_without_a_token(
+    cluster, refusal, is_allowed
+):
+    cluster.log.lines += [
+        f"{refusal} [WARNING] acl: refused an RPC from the agent at 10.1.1.1: "
+        "Permission denied: anonymous token lacks permission 'node:write'",
+        "700 s1 [WARNING] acl: ACLs denied 6 more requests in the last 10 minutes",
+    ]
+    aftermath.check_log(site := Site(cluster))
+    assert (site.violations == {}) is is_allowed
