@@ -298,7 +298,8 @@ def test_recovered_single_server_cluster_survives_restart(tmp_path: Path) -> Non
             for server in IDS[1:]:
                 await servers.stop(server)
             await until(lambda: not first.is_leader)
-            await first.recover(ClusterId("heir"))
+            await first.recover(ClusterId("heir"), put("first", 7))
+            assert await propose(await servers.leader(), put("first", 8)) == 7
             assert await propose(await servers.leader(), put("k", 2)) == 1
             await servers.stop(first.id)
             again = servers.start(first.id)
