@@ -8,7 +8,6 @@ import errno
 
 import pytest
 
-from svcmesh.catalog.external.set_aside import read_journal_untrusted
 from svcmesh.cluster.lan.joining import SEARCH_S
 from tests.simulation.model.records import (
     KINDS,
@@ -17,6 +16,7 @@ from tests.simulation.model.records import (
     UnavailableError,
     configured_services,
 )
+from tests.support.journals import read_journal_untrusted
 
 pytestmark = pytest.mark.slow
 

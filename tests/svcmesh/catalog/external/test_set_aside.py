@@ -6,10 +6,11 @@ from pathlib import Path
 import pytest
 
 from svcmesh.catalog.external import set_aside
-from svcmesh.catalog.external.set_aside import SetAsideJournals, read_journal_untrusted
+from svcmesh.catalog.external.set_aside import SetAsideJournals
 from svcmesh.catalog.replica.external.journal_format import Row, Transaction
 from svcmesh.errors import DecodeError
 from svcmesh.lib.disk.journal import Journal
+from tests.support.journals import read_journal_untrusted
 from tests.svcmesh.catalog.datacenter import Datacenter, simulate
 from tests.svcmesh.catalog.replica.external.test_journal_format import VALUES_OF_1_2_0
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from svcmesh.catalog.external import storage
-from svcmesh.catalog.external.set_aside import read_journal_untrusted
+from tests.support.journals import read_journal_untrusted
 from tests.svcmesh.catalog.datacenter import simulate
 from tests.svcmesh.catalog.external.test_storage import EXPIRED_S
 

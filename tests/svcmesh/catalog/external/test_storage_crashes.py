@@ -11,8 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.external import journal_writer
-from svcmesh.catalog.external.set_aside import read_journal_untrusted
 from svcmesh.routing.definition import parse_policy
+from tests.support.journals import read_journal_untrusted
 from tests.svcmesh.catalog.datacenter import simulate
 from tests.svcmesh.catalog.external.test_recovery import cut_last_write
 from tests.svcmesh.catalog.external.test_storage import (
