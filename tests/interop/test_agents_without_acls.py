@@ -23,12 +23,12 @@ def agent(number: int, folder: Path, **settings: object) -> Svcmesh:
     return Svcmesh(f"n{number}", f"{NET}.{number}", folder, f"-config-file={file}")
 
 
-def assert_write_is_denied(through: Svcmesh) -> None:
+def assert_write_is_denied(through: Svcmesh, status: int, text: str) -> None:
     def is_denied() -> bool:
         try:
             through.http("/v1/kv/k", method="PUT", body=2)
         except HTTPError as error:
-            return error.code == 403
+            return error.code == status and text in error.read().decode()
         pytest.fail(f"{through.name} wrote a key without a token")
 
     wait_until(is_denied, what=f"{through.name} reaches the leader")
@@ -48,8 +48,8 @@ def test_forwarded_write_is_denied(tmp_path: Path, gossip: dict[str, object]) ->
         wait_until(
             lambda: leader.http("/v1/kv/k", method="PUT", body=1, token=TOKEN), what="a write"
         )
-        assert_write_is_denied(follower)
-        assert_write_is_denied(client)
+        assert_write_is_denied(follower, 403, "Permission denied")
+        assert_write_is_denied(client, 500, "this agent has ACLs disabled")
 
 
 def test_change_is_not_attributed_to_a_token_in_a_cluster_without_acls(tmp_path: Path) -> None:

@@ -7,6 +7,7 @@ from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.catalog_permissions import service_permissions
 from svcmesh.acl.records import ANONYMOUS
 from svcmesh.acl.resolver import AclResolver, AclUnavailableError, ResolvedToken, UnknownTokenError
+from svcmesh.catalog.readiness import Readiness
 from svcmesh.cluster.remote_commands.command import Action, RemoteCommand, RemoteCommandError
 from svcmesh.errors import StorageError, UnknownServiceError
 from svcmesh.net.rpc import ErrorCode
@@ -22,8 +23,16 @@ NOT_REPLICATED_HINT: Final = (
 class CommandExecutor:
     """Authorizes and executes remote commands on this agent's node and services."""
 
-    def __init__(self, local: LocalState, resolver: AclResolver | None, *, node_name: str) -> None:
+    def __init__(
+        self,
+        local: LocalState,
+        resolver: AclResolver | None,
+        readiness: Readiness,
+        *,
+        node_name: str,
+    ) -> None:
         self._local, self._resolver, self._node_name = local, resolver, node_name
+        self._readiness = readiness
 
     async def execute(self, command: RemoteCommand, accessor: str | None = None) -> bool:
         """Authorize a command for the token with this accessor ID, then execute it.
@@ -34,6 +43,8 @@ class CommandExecutor:
         Raises:
             RemoteCommandError: The command was denied or failed.
         """
+        if refusal := self._readiness.refusal:
+            raise RemoteCommandError(ErrorCode.FAILED, f"{self._node_name}: {refusal}")
         if (resolver := self._resolver) is not None:
             if accessor is None:
                 token = await resolved_token(resolver.find(TOKEN.get() or ""))

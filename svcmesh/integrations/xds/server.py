@@ -5,11 +5,12 @@ import ssl
 from functools import partial
 
 from dnsserver.accepting import Acceptor
+from svcmesh.catalog.readiness import Readiness
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import grpc_listeners
 from svcmesh.integrations.xds import access_log_service, delta, v2
 from svcmesh.integrations.xds.access_log_service import AccessLogStream
-from svcmesh.integrations.xds.calls import Connection, ListenerFactory
+from svcmesh.integrations.xds.calls import UNAVAILABLE, Connection, ListenerFactory
 from svcmesh.integrations.xds.delta import DeltaStream
 from svcmesh.integrations.xds.endpoints import ServiceEndpoints
 from svcmesh.integrations.xds.messages import METHOD
@@ -33,9 +34,10 @@ class XdsServer:
         bounds: ConnectionLimiter,
         tls: ssl.SSLContext | None,
         proxies: Proxies,
+        readiness: Readiness,
     ) -> None:
         """Create the server without listening."""
-        self._endpoints, self._proxies = endpoints, proxies
+        self._endpoints, self._proxies, self._readiness = endpoints, proxies, readiness
         self._addresses = grpc_listeners(config)
         self._tls, self._handshake_timeout_s = tls, config.limits.https_handshake_timeout_s
         self._listeners: list[Acceptor] = []
@@ -52,7 +54,16 @@ class XdsServer:
         def count_refused(bound: str) -> None:
             meter.count("xds.refused", (("reason", bound),))
 
-        self._accept = partial(Connection, methods, bounds, self._connections, count_refused)
+        self._accept = partial(
+            Connection, methods, bounds, self._connections, count_refused, lambda: readiness.refusal
+        )
+        readiness.listen(self._end_refused_calls)
+
+    def _end_refused_calls(self) -> None:
+        """End the open calls if the agent refuses requests. Clients keep what they have."""
+        if reason := self._readiness.refusal:
+            for connection in [*self._connections]:
+                connection.end_calls(UNAVAILABLE, reason)
 
     @property
     def failures(self) -> dict[str, str]:

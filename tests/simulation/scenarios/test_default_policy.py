@@ -2,6 +2,8 @@
 
 import pytest
 
+from svcmesh.acl.records import ANONYMOUS
+
 PRIVILEGED = [
     ("PUT", "agent/service/register", {"Name": "db"}),
     ("PUT", "catalog/register", {"Node": "ext", "Address": "192.0.2.1"}),
@@ -60,3 +62,32 @@ def test_client_adopts_deny_only_while_the_servers_enforce_it(cluster):
         s1.reload()
         cluster.advance(2)
         assert c1.http("PUT", "event/fire/deploy", token="").status == status
+
+
+@pytest.mark.slow
+def test_client_that_allows_hides_the_catalog_while_the_servers_enforce_deny(cluster):
+    s1, c1 = cluster.start("s1 c1", secure=True)
+    s1.put(f"acl/token/{ANONYMOUS}", {"Policies": []})
+    s1.register("payroll", 5432)
+    s1.settings["acl"]["enforce"] = False
+    s1.reload()
+    del c1.settings["acl"]["default_policy"]
+    c1.restart()
+    cluster.wait_until(lambda: c1.dns("payroll.service").values)
+    shown = c1.http("GET", "health/service/payroll", token="")
+    assert shown.json
+    waiting = c1.begin("GET", f"health/service/payroll?index={shown.index}", token="")
+
+    s1.settings["acl"]["enforce"] = True
+    s1.reload()
+    cluster.advance(2)
+    s1.register("payroll", 5433)
+    assert waiting.wait().json == []
+    for _ in "while it runs", "after a restart without servers":
+        assert not c1.http("GET", "health/service/payroll", token="").json
+        assert c1.dns("payroll.service").values == []
+        assert c1.get("health/service/payroll")
+        c1.register("payroll", 5434)
+        s1.kill()
+        c1.restart()
+        cluster.advance(30)

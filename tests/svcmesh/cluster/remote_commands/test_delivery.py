@@ -11,7 +11,9 @@ import pytest
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess
 from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
+from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import MeshServiceRecord, ServiceRecord
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.cluster.remote_commands import delivery
 from svcmesh.cluster.remote_commands.command import (
     Action,
@@ -98,7 +100,9 @@ class Cluster:
         for name in (*names, "c1", "c2"):
             local: Any = Local()
             self.local[name] = local
-            carrier = self.carriers[name] = CommandExecutor(local, resolver, node_name=name)
+            carrier = self.carriers[name] = CommandExecutor(
+                local, resolver, Readiness(Sync.COMPLETE), node_name=name
+            )
             calls: Any = self
             self.agents[name] = Delivery(
                 carrier, calls, lambda: servers, resolver, node_name=name, is_server=name in names

@@ -6,6 +6,8 @@ import pytest
 
 from svcmesh.acl.records import ANONYMOUS
 from svcmesh.acl.resolver import UnknownTokenError
+from svcmesh.catalog.readiness import Readiness
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.cluster.remote_commands.command import Action, RemoteCommand, RemoteCommandError
 from svcmesh.cluster.remote_commands.executor import CommandExecutor
 from svcmesh.errors import StorageError, UnknownServiceError
@@ -26,7 +28,7 @@ async def test_command_is_denied_if_the_callers_token_is_unknown(secret, accesso
     resolver.find.side_effect = resolver.find_accessor.side_effect = UnknownTokenError
     TOKEN.set(secret)
     with pytest.raises(RemoteCommandError) as caught:
-        await CommandExecutor(local, resolver, node_name="c").execute(
+        await CommandExecutor(local, resolver, Readiness(Sync.COMPLETE), node_name="c").execute(
             RemoteCommand("c", Action.DEREGISTER), accessor
         )
     assert (caught.value.http_status, resolver.mock_calls, local.mock_calls) == (403, [lookup], [])
@@ -43,5 +45,7 @@ async def test_command_is_denied_if_the_callers_token_is_unknown(secret, accesso
 async def test_command_that_was_not_applied_is_an_error(action, error, status, text):
     local = AsyncMock(**{"deregister_service.side_effect": error})
     with pytest.raises(RemoteCommandError, match=text) as caught:
-        await CommandExecutor(local, None, node_name="c").execute(RemoteCommand("c", action, "web"))
+        await CommandExecutor(local, None, Readiness(Sync.COMPLETE), node_name="c").execute(
+            RemoteCommand("c", action, "web")
+        )
     assert (caught.value.http_status, str(caught.value)) == (status, caught.value.text)

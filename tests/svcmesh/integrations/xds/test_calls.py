@@ -52,7 +52,7 @@ class Client(asyncio.Transport):
     def __init__(self, window: int = 65535, listener=Echo) -> None:
         self.refused: list[str] = []
         bounds = new_connection_limiter()
-        self.subject = Connection({METHOD: listener}, bounds, set(), self.refused.append)
+        self.subject = Connection({METHOD: listener}, bounds, set(), self.refused.append, str)
         self.h2 = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="utf-8"))
         self.h2.local_settings = h2.settings.Settings(
             initial_values={h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: window}
@@ -244,7 +244,7 @@ def test_flood_of_frames_is_read_in_small_parts() -> None:
         ):
             client.sendall(data)
             transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
-                lambda: Measured({}, new_connection_limiter(), set(), [].append),
+                lambda: Measured({}, new_connection_limiter(), set(), [].append, str),
                 listener.accept()[0],
             )
             await asyncio.wait_for(done.wait(), 30)

@@ -40,6 +40,7 @@ async def test_clients_may_connect_by_tls(tmp_path: Path) -> None:
         new_connection_limiter(),
         TlsMaterial(tls_settings(config)).grpc,
         Proxies(agent.local.running, agent.view, agent.mesh, None, instances, node_name="n1"),
+        agent.readiness,
     )
     await subject.start()
     transport, client = await asyncio.get_running_loop().create_connection(
