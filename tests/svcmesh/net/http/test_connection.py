@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 
 import pytest
@@ -108,6 +109,46 @@ def test_pipelined_requests_are_answered_in_order(handle: RequestHandler) -> Non
         peer.writer.write(b"".join(GET.replace(b"/a", b"/%d." % number) for number in numbers))
         for number in numbers:
             assert b"/%d." % number in (await peer.exchange(b""))[1]
+
+    run(handle, scenario)
+
+
+@pytest.mark.parametrize("handle", [echo, immediate, later])
+@pytest.mark.parametrize("count", [1, 3, 40])
+def test_invalid_pipelined_request_gets_its_error_after_the_earlier_responses(handle, count):
+    async def scenario(peer):
+        peer.writer.write(GET * count + b"GET /\x01 HTTP/1.1\r\n\r\n" + GET)
+        assert re.findall(rb"HTTP/1.1 (\d+)", await peer.reader.read()) == [
+            *[b"200"] * count,
+            b"400",
+        ]
+
+    run(handle, scenario)
+
+
+def test_queued_request_whose_body_turns_out_invalid_is_not_handled():
+    data = GET + b"PUT /b HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n1\r\n\xff\r\nxyz"
+
+    async def scenario(peer):
+        peer.writer.write(data)
+        assert re.findall(rb"HTTP/1.1 (\d+)", await peer.reader.read()) == [b"200", b"400"]
+
+    run(later, scenario)
+
+
+def test_request_that_waits_for_its_turn_is_not_a_slow_client():
+    pending = []
+
+    def handle(request):
+        pending.append(DeferredResponse())
+        return pending[0] if len(pending) == 1 else immediate(request)
+
+    async def scenario(peer):
+        peer.writer.write(GET + GET + GET[:-2])
+        await until(lambda: pending)
+        peer.server.check_timeouts(asyncio.get_running_loop().time() + HEAD_S + 1)
+        pending[0].resolve(Response(b"/a"))
+        assert [(await peer.exchange(data))[1] for data in (b"", b"", b"\r\n")] == [b"/a"] * 3
 
     run(handle, scenario)
 
