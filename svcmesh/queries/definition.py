@@ -59,7 +59,7 @@ def parse_query(body: object) -> tuple[QueryRecord, str]:
     dns = fields.nested("DNS") or JsonFields({})
     record = replace(record, dns_ttl=dns.string("TTL"))
     dns.finish()
-    fields.skip("CreateIndex", "ModifyIndex", "NameHeldBy")
+    fields.skip("CreateIndex", "ModifyIndex", "NameHeldBy", "Hash")
     fields.finish()
     return record, given_id
 

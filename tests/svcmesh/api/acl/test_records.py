@@ -91,3 +91,38 @@ async def test_secondary_datacenter_sends_policies_and_roles_to_the_primary(lead
         assert (await leader.call("PUT", kind, BODIES[kind])).text == FROM_PRIMARY
         assert (await leader.call("DELETE", f"{kind}/{SOME_ID}")).text == FROM_PRIMARY
     assert (await leader.call("PUT", "bootstrap")).text == FROM_PRIMARY
+
+
+@pytest.mark.parametrize("kind", [*BODIES, "token", "auth-method"])
+async def test_write_with_cas_replaces_only_that_version(leader, kind):
+    method = await leader.put("auth-method", **METHOD)
+    first = method if kind == "auth-method" else await leader.put(kind, **BODIES.get(kind, {}))
+    path = f"{kind}/{first.get('AccessorID') or first.get('ID') or first['Name']}"
+    field = "Hash" if "Hash" in first else "ModifyIndex"
+    # Not escaped, as a shell script would send it.
+    second = await leader.put(f"{path}?cas={first[field]}", **first | {"Description": "second"})
+    for version in first[field], 0, "":
+        refused = await leader.call("PUT", f"{path}?cas={version}", first)
+        assert (refused.status, refused.text.split()[-1]) == (409, str(second[field]))
+    assert await leader.get(path) == second
+
+
+async def test_unescaped_plus_in_cas_matches_the_hash(leader):
+    policies = [await leader.put("policy", Name=f"p{number}") for number in range(10)]
+    policy = next(one for one in policies if "+" in one["Hash"])
+    assert await leader.put(f"policy/{policy['ID']}?cas={policy['Hash']}", **policy)
+
+
+async def test_cas_0_creates_an_auth_method_but_replaces_none(leader):
+    created = await leader.put("auth-method?cas=0", **METHOD)
+    assert (
+        await leader.call("PUT", "auth-method?cas=0", METHOD | {"Name": "PEOPLE"})
+    ).status == 409
+    assert await leader.get("auth-method/people") == created
+
+
+async def test_write_with_cas_does_not_revive_a_deleted_auth_method(leader):
+    index = (await leader.put("auth-method", **METHOD))["ModifyIndex"]
+    await leader.call("DELETE", "auth-method/people")
+    assert (await leader.call("PUT", f"auth-method/people?cas={index}", METHOD)).status == 409
+    assert await leader.get("auth-methods") == []
