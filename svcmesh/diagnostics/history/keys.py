@@ -5,7 +5,7 @@ from typing import Final
 
 from msgspec import Struct, field
 
-from svcmesh.store.state.recent_keys import RecentKeys
+from svcmesh.store.state.recent_keys import CHANGED, CREATED, CREATED_AND_CHANGED, RecentKeys
 
 NAMED_MAX: Final = 5
 """The most keys listed per group. Larger groups are shown by their prefix."""
@@ -28,16 +28,22 @@ class KeyGroup(Struct):
 
 
 def group_key_changes(
-    changes: Iterable[RecentKeys], *, window_ms: float
+    changes: Iterable[RecentKeys], *, window_ms: float | None
 ) -> Generator[None, None, list[KeyGroup]]:
-    """Group KV changes, given newest first, by prefix and type, with gaps of up to `window_ms`."""
+    """Group KV changes, given newest first, by prefix and type, with gaps of up to `window_ms`.
+
+    If `window_ms` is None, the groups are the net difference of the period. A key that was created
+    and then changed is new in that difference, but otherwise its change is what is listed.
+    """
     groups: dict[tuple[str, str], KeyGroup] = {}
     found: list[KeyGroup] = []
-    for key, kind, changed_ms, author, _ in changes:
+    kinds = {CREATED_AND_CHANGED: CREATED if window_ms is None else CHANGED}
+    for key, last_kind, changed_ms, author, _ in changes:
         yield
+        kind = kinds.get(last_kind, last_kind)
         prefix = key[: key.rstrip("/").rfind("/") + 1]
         group = groups.get((prefix, kind))
-        if group is None or group.began_ms - changed_ms > window_ms:
+        if group is None or (window_ms is not None and group.began_ms - changed_ms > window_ms):
             group = KeyGroup(kind, prefix, changed_ms, changed_ms, author)
             groups[prefix, kind] = group
             found.append(group)

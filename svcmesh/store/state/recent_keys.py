@@ -14,6 +14,8 @@ KEYS_PER_STEP: Final = 500
 CREATED: Final = "created"
 CHANGED: Final = "changed"
 DELETED: Final = "deleted"
+CREATED_AND_CHANGED: Final = "created and changed"
+"""The key is new in the period, but its last change is not its creation."""
 
 
 class RecentKeys(NamedTuple):
@@ -44,7 +46,9 @@ def find_recent_changes(
             kind = DELETED
         else:
             created_ms, _ = key_audit.find("", row[CREATE_INDEX])
-            kind = CREATED if created_ms >= since_ms else CHANGED
+            kind = CHANGED
+            if created_ms >= since_ms:
+                kind = CREATED if row[CREATE_INDEX] == index else CREATED_AND_CHANGED
         found.append(RecentKeys(key, kind, changed_ms, accessor, index))
         if count % KEYS_PER_STEP == 0:
             yield

@@ -261,3 +261,33 @@ async def test_redefinitions_have_old_and_new_values(client: Client, agent: Fake
 async def test_period_of_very_many_days_starts_at_the_epoch(client: Client) -> None:
     answer = await client.get("/v1/agent/history?since=999999d")
     assert (answer.status, answer.json["Since"]) == (200, "1970-01-01T00:00:00.000Z")
+
+
+async def test_new_key_is_not_listed_as_created_at_a_later_change(client, agent):
+    write(agent, "lock", ago_s=60)
+    state = agent.store.state
+    wall_ms = int(time.time() * 1000) - 10
+    # Like the release of a lock, this leaves the value as it is.
+    command = encode_command(KvSet("lock", b"", 1), wall_ms=wall_ms, accessor="ci")
+    state.apply(state.index + 1, command)
+    answer = (await client.get(HISTORY)).json
+    assert [one["What"] for one in answer["Difference"]["Keys"]] == ["created"]
+    assert [one["What"] for one in answer["Changes"]] == ["changed"]
+
+
+@pytest.mark.parametrize(("last", "is_listed"), [("exit status 1", False), ("exit status 2", True)])
+async def test_instances_that_fail_together_keep_their_nodes_and_outputs(
+    client, agent, last, is_listed
+):
+    failures = [("a", "n2", "exit status 1"), ("b", "n3", "exit status 1"), ("c", "n1", last)]
+    for id_, node, text in failures:
+        check = {"service": "web", "service_id": id_, "check_id": "c", "text": text}
+        agent.changes.add(
+            Change(time.time() - 1, K.HEALTH, node, **check, old="passing", new="critical")
+        )
+    (line,) = (await client.get(HISTORY)).json["Changes"]
+    example = ", such as" if is_listed else ""
+    assert (
+        describe_change(line) == f"web (a, b, c) on n2, n3, n1 passing → critical{example}: {last}"
+    )
+    assert [tuple(one.values()) for one in line["Outputs"]] == (failures if is_listed else [])
