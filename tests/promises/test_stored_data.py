@@ -1,12 +1,11 @@
 """The data directories and snapshots that `stored_data.py` recorded still load completely."""
 
 import json
-import tarfile
 
 import pytest
 
 from tests.interop.processes import wait_until
-from tests.promises.recordings import recordings
+from tests.promises.recordings import extract, recordings
 from tests.promises.stored_data import LOCAL_READS, cluster, read, snapshot_request
 
 ARCHIVES = recordings("cluster.tar.gz")
@@ -14,10 +13,7 @@ ARCHIVES = recordings("cluster.tar.gz")
 
 @pytest.fixture(params=ARCHIVES, ids=lambda path: path.parent.name)
 def stored(request, tmp_path):
-    with tarfile.open(request.param) as archive:
-        # Python 3.12 warns without a filter, and 3.11 has none.
-        archive.extraction_filter = lambda member, _: member
-        archive.extractall(tmp_path / "stored")
+    extract(request.param, tmp_path / "stored")
     return tmp_path / "stored"
 
 
