@@ -51,31 +51,6 @@ from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.entries import encode_forwarded
 from tests.svcmesh.store.forwarding.test_request_permissions import ACL_WRITE, rule
 
-ADDED_AFTER_1_0 = {
-    "acl.token-at-index",
-    "catalog.confirm",
-    "catalog.save",
-    "dc.has_leader",
-    "dc.link",
-    "dc.outcome",
-    "dc.route",
-    "dc.silence",
-    "dc.write",
-    "enrollment.has-token",
-    "enrollment.hello",
-    "enrollment.join",
-    "enrollment.unseen",
-    "lookups.asked",
-    "lookups.failing",
-    "lookups.report",
-    "names.local",
-    "names.route",
-    "wan.distances",
-    "wan.own-health",
-    "wan.peers",
-}
-"""The methods that are not in the recording of 1.0.0."""
-
 
 def just(resource: str, name: str, policy: str) -> tuple[str, str]:
     """Return rules that grant one permission, and rules that grant everything close to it."""

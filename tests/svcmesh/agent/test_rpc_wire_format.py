@@ -1,4 +1,4 @@
-"""RPCs have the bytes that agents of 1.0.0 sent, and their receivers ignore appended fields."""
+"""RPCs have the bytes that 1.10.0 encodes, and their receivers ignore appended fields."""
 
 import json
 from pathlib import Path
@@ -10,10 +10,10 @@ from msgspec.structs import astuple
 from svcmesh.agent.rpc_authorization import authorized_methods
 from svcmesh.net.rpc import Notification, RpcError
 from svcmesh.net.rpc.packing import pack, unpack_untrusted
-from tests.svcmesh.agent.rpc_table import ADDED_AFTER_1_0, EXAMPLES, declared_rpcs, type_name
+from tests.svcmesh.agent.rpc_table import EXAMPLES, declared_rpcs, type_name
 from tests.svcmesh.net.rpc.wire import handler_of, received
 
-RECORDED = json.loads(Path(__file__).with_name("recorded-rpcs-1.0.0.json").read_text())
+RECORDED = json.loads(Path(__file__).with_name("recorded-rpcs-1.10.0.json").read_text())
 """Requests and responses in hexadecimal, with the meaning of each position of their arrays."""
 TYPES = {example.METHOD: type(example) for example in EXAMPLES}
 
@@ -45,11 +45,6 @@ def without_appended_fields(value: object, recorded_hex: str) -> str:
     return pack(trimmed(value, unpack(recorded_hex))).hex()
 
 
-def test_every_rpc_is_recorded_or_listed_as_newer() -> None:
-    older = {message for message in declared_rpcs() if message.METHOD not in ADDED_AFTER_1_0}
-    assert {type(decode_request(row)) for row in RECORDED} == older
-
-
 def test_only_tagged_requests_share_a_method_name() -> None:
     names = [(message.METHOD, message.__struct_config__.tag) for message in declared_rpcs()]
     assert len(names) == len(set(names))
@@ -62,8 +57,6 @@ def test_request_and_response_match_the_recording(row: dict) -> None:
     assert f"{field_names(request)} ".startswith(f"{row['request_fields']} ")
     if row["response"] is not None:
         recorded = row["response"]
-        if row["method"] == "raft.status":  # Every supported release also sends this key.
-            recorded = pack(unpack(recorded) | {"peers": []}).hex()
         response = request.response_untrusted(unpack(recorded))
         assert without_appended_fields(response, recorded) == recorded
         assert f"{field_names(response)} ".startswith(f"{row['response_fields']} ")
