@@ -64,6 +64,8 @@ class ConfigSource(Struct):
     warnings: list[str] = field(default_factory=list)
     unused_tokens: list[str] = field(default_factory=list)
     """Warnings about tokens in definitions, which are used only in coexistence mode."""
+    discarded: list[str] = field(default_factory=list)
+    """Describes each conflict by which one part of the file hides another."""
 
 
 def read_files(paths: Sequence[Path], forced: Format | None) -> Iterator[ConfigSource]:
@@ -146,10 +148,10 @@ def _source(document: Document) -> ConfigSource:
     source, problems = read_leniently(document.content)
     if problems:
         raise ConfigError(f"failed to parse {document.name}: {error_list(problems)}")
-    source.warnings += [
-        f'"{key}" appears more than once in one object; only the last value is used'
-        for key in document.repeated
-    ]
+    source.warnings += source.discarded
+    repeated = [f'"{key}" appears more than once in one object' for key in document.repeated]
+    source.warnings += [f"{text}; only the last value is used" for text in repeated]
+    source.discarded = [f"{document.name}: {text}" for text in (*repeated, *source.discarded)]
     source.warnings = [f"{document.name}: {warning}" for warning in source.warnings]
     source.unused_tokens = [f"{document.name}: {warning}" for warning in source.unused_tokens]
     return source
@@ -254,15 +256,18 @@ class _FileReader:
             self.problems.append(str(error))
 
     def _check(self, raw: object, *, where: str) -> None:
-        definition = parse_check_definition(raw, where=where, strict=True)
+        definition = parse_check_definition(
+            raw, where=where, strict=True, on_discard=self.source.discarded.append
+        )
         self.source.checks.append(definition)
         self.source.warnings += definition.warnings()
         self._warn_about_token(raw, where=where)
 
     def _service(self, raw: object, *, where: str) -> None:
-        definition = parse_service_definition(raw, where=where, strict=True)
+        on_discard = self.source.discarded.append
+        definition = parse_service_definition(raw, where=where, strict=True, on_discard=on_discard)
         try:
-            sidecar = sidecar_of(definition, port=1)
+            sidecar = sidecar_of(definition, port=1, on_discard=on_discard)
         except FieldError as error:
             raise ConfigError(f"{where}.connect.sidecar_service: {error}") from None
         self.source.services.append(definition)

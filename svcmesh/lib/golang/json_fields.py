@@ -7,7 +7,7 @@ the field's full path.
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import lru_cache
 from typing import Final, TypeVar
 
@@ -80,6 +80,8 @@ class DecodeOptions(Struct, frozen=True):
 
     This is for importing Consul's stored data, which includes many unset fields.
     """
+    on_discard: Callable[[str], None] | None = None
+    """Called with a description of each value that is ignored because another one overrides it."""
 
 
 class JsonFields:
@@ -99,10 +101,16 @@ class JsonFields:
         self.options, self._at, self._snake = options, at, options.accepts_snake_case
         self._known: list[str] = []
         """The fields that the reader has asked for, to suggest one for a misspelled key."""
+        given = self._checked(value, dict, "object", "")
         self._unread: dict[str, tuple[str, object]] = {
             _normalize_key(key, self._snake) if len(key) <= KEY_CHARS_MAX else key: (key, inner)
-            for key, inner in self._checked(value, dict, "object", "").items()
+            for key, inner in given.items()
         }
+        if options.on_discard is not None and len(self._unread) < len(given):
+            used = dict(self._unread.values())
+            for key in given:
+                if key not in used and not is_empty(given[key]):
+                    self.discard(f'"{key}" appears again in another spelling')
 
     @property
     def is_finished(self) -> bool:
@@ -162,6 +170,11 @@ class JsonFields:
     def error(self, problem: str) -> FieldError:
         """Return a `FieldError` for `problem`, prefixed with `options.where` if that is set."""
         return FieldError(f"{self.options.where}: {problem}" if self.options.where else problem)
+
+    def discard(self, problem: str) -> None:
+        """Report to `options.on_discard` that a value is ignored because of `problem`."""
+        if self.options.on_discard is not None:
+            self.options.on_discard(problem)
 
     def skip(self, *keys: str) -> None:
         """Consume the given fields and ignore their values."""

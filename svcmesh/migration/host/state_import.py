@@ -4,6 +4,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from msgspec.structs import replace
+
 from gossip.types import Peer
 from svcmesh.cluster.lan.peers import LAN_FILES, SavedPeers, pack_peers
 from svcmesh.errors import ConfigError
@@ -42,7 +44,8 @@ def takeover_plan(state: ConsulState, go: Go | None, data_dir: DataDir) -> FileC
     for service in state.services:
         plan |= service_plan(service.id, service)
     for check in state.checks:
-        plan |= check_plan(check.id, check)
+        # Consul does not save whether a check was registered inside its service.
+        plan |= check_plan(check.id, replace(check, is_embedded=check.has_default_id))
     expiring = {last.check_id: last for last in state.last_states}
     boot = boot_id()
     for check_id, result in results.items():

@@ -145,7 +145,9 @@ def sidecar_body(record: ServiceRecord, given: Mapping[str, Any], *, port: int) 
     }
     proxy = _with_defaults(fields.raw("Proxy") or {}, proxy)
     overrides = {"ID": record.id + SIDECAR, "Port": port, "Kind": PROXY_KIND, "Proxy": proxy}
-    return _with_defaults(given, body) | overrides
+    overridden = {key.lower() for key in overrides}
+    kept = {key: value for key, value in given.items() if key.lower() not in overridden}
+    return _with_defaults(kept, body) | overrides
 
 
 def _listening_host(sidecar: Mapping[str, Any], address: str) -> str:

@@ -6,7 +6,7 @@ own validation.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import orjson
@@ -134,14 +134,25 @@ class CheckIds:
 
 
 def parse_service_definition(
-    obj: object, *, where: str, strict: bool, lossless: bool = False
+    obj: object,
+    *,
+    where: str,
+    strict: bool,
+    lossless: bool = False,
+    on_discard: Callable[[str], None] | None = None,
 ) -> ServiceDefinition:
     """Parse a service from decoded JSON. See `DecodeOptions` for the other arguments.
 
     Raises:
         FieldError: The definition is invalid or uses an unsupported feature.
     """
-    options = DecodeOptions(where, accepts_snake_case=True, is_strict=strict, is_lossless=lossless)
+    options = DecodeOptions(
+        where,
+        accepts_snake_case=True,
+        is_strict=strict,
+        is_lossless=lossless,
+        on_discard=on_discard,
+    )
     fields = JsonFields(obj, options)
     is_native, sidecar = read_connect(fields)
     token = fields.string("Token")
@@ -172,9 +183,10 @@ def parse_service_definition(
         raise limit_exceeded("checks", fields.error(text))
     found = {}
     for number, check_fields in enumerate(given, 1):
-        # If two checks have the same ID, the later one takes precedence.
         default_id = f"service:{record.id}" + (f":{number}" if len(given) > 1 else "")
         definition = parse_service_check(check_fields, record, default_id=default_id)
+        if definition.id in found:
+            fields.discard(f'two checks have the ID "{definition.id}"')
         found[definition.id] = definition
     # Imported lazily, so that loading a configuration without services stays fast.
     from svcmesh.catalog.replica.bodies import replication_problem
@@ -184,7 +196,9 @@ def parse_service_definition(
     return ServiceDefinition(record, tuple(found.values()), sidecar, token)
 
 
-def sidecar_of(service: ServiceDefinition, *, port: int) -> ServiceDefinition | None:
+def sidecar_of(
+    service: ServiceDefinition, *, port: int, on_discard: Callable[[str], None] | None = None
+) -> ServiceDefinition | None:
     """Return the definition of a service's sidecar proxy, or None if it has no sidecar.
 
     `port` is used unless the sidecar specifies its own.
@@ -197,7 +211,7 @@ def sidecar_of(service: ServiceDefinition, *, port: int) -> ServiceDefinition | 
     body = sidecar_body(service.record, service.sidecar, port=port)
     if JsonFields(body, SIDECAR_DECODE_OPTIONS).first_nonempty("Ports"):
         raise FieldError("Connect.SidecarService: Ports: named ports of sidecars are not supported")
-    found = parse_service_definition(body, where="", strict=True)
+    found = parse_service_definition(body, where="", strict=True, on_discard=on_discard)
     if service.drops_sidecar_tokens:
         found = found.without_tokens()
     record = with_default_locality(found.record, service.record.locality)
