@@ -298,3 +298,30 @@ def test_put_warns_of_an_index_that_it_does_not_compare(
 ) -> None:
     api.answer("/v1/kv/a", True)
     assert ("no effect" in run("kv", "put", "-modify-index=3", *flags, "a").err) == (not flags)
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_accepted"),
+    [
+        ({"val": "NDA="}, False),
+        ({}, True),
+        ({"value": None, "comment": "x"}, True),
+        ({"Value": "NDA=", "ModifyIndex": 7}, True),
+        ({"flags": 1, "namespace": "", "Partition": ""}, True),
+    ],
+)
+def test_import_rejects_an_unknown_field_only_in_place_of_the_value(
+    run: Run, api: StubApi, fields: dict[str, object], is_accepted: bool
+) -> None:
+    api.otherwise = (200, True, 0)
+    result = run("kv", "import", json.dumps([{"key": "a", "value": ""}, {"key": "b", **fields}]))
+    assert (result.status, len(api.requests)) == ((0, 2) if is_accepted else (1, 0))
+    assert ('(key "b"): expected the field "value", got "val"' in result.err) is not is_accepted
+
+
+def test_import_of_a_file_name_suggests_the_at_sign(run: Run, api: StubApi, tmp_path: Path) -> None:
+    file = tmp_path / "keys.json"
+    assert "@" not in run("kv", "import", str(file)).err
+    file.write_text('[{"key": "a"}]')
+    assert f"pass @{file}" in run("kv", "import", str(file)).err
+    assert api.requests == []
