@@ -1,8 +1,10 @@
 """`svcmesh maint`: enables, disables and lists maintenance mode for nodes and services."""
 
+from shlex import quote
 from typing import Final
 
 from svcmesh.lib.golang.urls import path_segment
+from svcmesh.lib.phrases import replace_unprintable
 
 from ..client import CLIENT, Client, Json, NotFoundError, failing, get_agent_self
 from ..errors import ApiError, CommandError, FlagError
@@ -90,6 +92,26 @@ def maint(
     state = "enabled" if enable else "disabled"
     on_node = f" on {node}" if node else ""
     echo(f"{noun.capitalize()} maintenance is now {state}{for_service}{on_node}")
+    if disable and not service:
+        _name_remaining_services(client, node, dc_query)
+
+
+def _name_remaining_services(
+    client: Client, node: str | None, dc_query: list[tuple[str, str]]
+) -> None:
+    """Name the services whose own maintenance goes on, if the token may read their checks."""
+    try:
+        if node:
+            checks = client.get(f"/v1/health/node/{path_segment(node)}", dc_query)
+        else:
+            checks = client.get("/v1/agent/checks").values()
+    except ApiError:
+        return
+    for check in checks:
+        if check["CheckID"].startswith(SERVICE_CHECK_PREFIX):
+            name = replace_unprintable(check["ServiceID"], keep="")
+            advice = f"To end that, add -service={quote(name)}"
+            echo(f'Service "{name}" is still in maintenance. {advice}', err=True)
 
 
 def _checks_of(client: Client, node: str, dc_query: list[tuple[str, str]]) -> dict[str, Json]:

@@ -47,7 +47,7 @@ def test_maintenance_is_enabled_and_disabled(
     result = run("maint", *args)
     assert (result.status, result.out, result.err) == (0, f"{text}\n", "")
     assert api.requests[0].method == "PUT"
-    assert api.paths() == [request_path]
+    assert [one.path for one in api.requests if one.method == "PUT"] == [request_path]
 
 
 @pytest.mark.parametrize(
@@ -122,3 +122,21 @@ def test_unknown_service_id_suggests_the_instances_of_that_service(run, api):
     result = run("maint", "-enable", "-service=web")
     assert result.status == 1
     assert result.err.endswith("Did you mean: -service=web-1\n")
+
+
+@pytest.mark.parametrize("node", ["", "n2"])
+def test_disabling_node_maintenance_names_the_services_that_stay_in_theirs(
+    run: Run, api: StubApi, node: str
+) -> None:
+    checks = [
+        {"CheckID": check_id, "ServiceID": service_id, "Status": "critical", "Notes": ""}
+        for check_id, service_id in (("_service_maintenance:web-1", "web-1"), ("service:db", "db"))
+    ]
+    api.otherwise = (200, "", 0)
+    api.answer("/v1/agent/checks", {} if node else {one["CheckID"]: one for one in checks})
+    api.answer("/v1/health/node/n2", checks)
+    result = run("maint", "-disable", *([f"-node={node}"] if node else []))
+    assert (result.status, result.out.count("\n")) == (0, 1)
+    assert result.err == (
+        'Service "web-1" is still in maintenance. To end that, add -service=web-1\n'
+    )
