@@ -5,6 +5,7 @@ The verdicts are those that `resolve` shows. This module adds each instance's ch
 
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import chain
 from typing import Final
 
 from dnsserver.addresses import pack_address
@@ -15,6 +16,7 @@ from svcmesh.lib.phrases import format_count, join_truncated
 from svcmesh.routing.reasons import check_reason
 
 from ...client import Client, ForbiddenError, Json, NotFoundError
+from ...dns_names import has_policy
 from .query_notes import query_notes
 from .verdicts import Verdicts
 
@@ -43,8 +45,10 @@ def explain_name(
     instances.sort(key=_relevance)
     if isinstance(parsed, QueryName):
         notes = query_notes(parsed, verdicts)
+    elif verdicts.policy:
+        notes = _policy_notes(verdicts)
     else:
-        notes = _policy_notes(verdicts) if verdicts.policy else _tag_notes(parsed.tag, instances)
+        notes = chain(_tag_notes(parsed.tag, instances), _bypassed_policy_notes(client, parsed))
     return found | {
         "Summary": _summary(name, verdicts),
         "Notes": [*notes, *_alias_notes(name, verdicts)],
@@ -98,6 +102,11 @@ def _policy_notes(verdicts: Verdicts) -> Iterator[str]:
         )
     elif verdicts.step == "unreachable":
         yield "A datacenter of the policy cannot be reached. `svcmesh resolve` shows each target."
+
+
+def _bypassed_policy_notes(client: Client, name: ServiceName) -> Iterator[str]:
+    if name.tag and has_policy(client, name.service):
+        yield f"The routing policy of {name.service} does not apply to {name.tag}.{name.service}."
 
 
 def _tag_notes(tag: str | None, instances: list[Json]) -> Iterator[str]:
