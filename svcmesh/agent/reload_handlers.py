@@ -1,6 +1,7 @@
 """Maps each reloadable setting to the function that applies it to a running agent."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 from msgspec import Struct
@@ -16,6 +17,7 @@ from svcmesh.agent.startup import apply_budgets
 from svcmesh.agent.watches import Watches
 from svcmesh.api.components import AgentComponents
 from svcmesh.config import AgentConfig
+from svcmesh.config.reloading import Reload
 from svcmesh.config.setting import settings_of
 from svcmesh.config.settings.agent import SETTINGS
 from svcmesh.config.settings.listeners import LimitsConfig
@@ -99,18 +101,24 @@ class ReloadHandlers(Struct, frozen=True):
         for integration in self.integrations:
             integration.reconfigure(config)
 
-    async def apply_files(self, config: AgentConfig) -> Sequence[str]:
+    async def apply_files(self, reload: Reload) -> Reload:
         """Apply certificates, services, checks and watches, which can change without any setting.
 
-        Return log lines that describe the new certificates, if any.
+        Return `reload` with the new certificates, and with the services and checks that were kept.
 
         Raises:
             ConfigError: The new files cannot be applied.
         """
+        config, running = reload.config, self.agent.local.running
         ca = await self.certificate.prepare(config)
         certificates = await self.calls.prepare(config)
         await self.agent.local.reconfigure(config.services, config.checks)
         self.watches.run(config)
         self.dns.clear_recursor_cache()
         self.certificate.ca = ca
-        return self.calls.apply_tls(config, certificates)
+        return replace(
+            reload,
+            services=reload.services.keeping(running.services.keys() - running.configured_services),
+            checks=reload.checks.keeping(set(running.table) - running.configured_checks),
+            files=tuple(self.calls.apply_tls(config, certificates)),
+        )

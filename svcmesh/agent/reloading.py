@@ -3,8 +3,7 @@
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from functools import partial
 
 from svcmesh.config import AgentConfig
@@ -41,7 +40,7 @@ class Reloading:
 
     `appliers` maps the path of every reloadable setting to a function. A function shared by several
     changed settings is called once. `apply_files` runs first on every reload and applies services,
-    checks and certificates. It returns log lines, and can reject the reload with a `ConfigError`.
+    checks and certificates. It returns the reload with the actual outcome, or raises `ConfigError`.
     `installed_keys` returns the keys in the keyring that belongs to `encrypt` or `encrypt_wan`.
     """
 
@@ -50,7 +49,7 @@ class Reloading:
         current: CurrentConfig,
         *,
         appliers: Mapping[str, Apply],
-        apply_files: Callable[[AgentConfig], Awaitable[Sequence[str]]],
+        apply_files: Callable[[Reload], Awaitable[Reload]],
         read: Callable[[AgentConfig], Reload],
         installed_keys: Callable[[str], Collection[bytes]],
     ) -> None:
@@ -109,7 +108,7 @@ class Reloading:
         try:
             # Files may be on slow disks, and large.
             result = await in_thread(partial(self._read, self._current.config))
-            return replace(result, files=tuple(await self._apply_files(result.config)))
+            return await self._apply_files(result)
         except ThreadLimitError as error:
             raise ConfigError(str(error)) from error
 

@@ -8,7 +8,7 @@ from svcmesh.agent import auto_reload
 from svcmesh.agent.auto_reload import reload_on_change, stamps
 from svcmesh.agent.reloading import CurrentConfig, Reloading, read_at_use
 from svcmesh.config import AgentConfig, load_config
-from svcmesh.config.reloading import reload_config
+from svcmesh.config.reloading import Reload, reload_config
 from svcmesh.config.settings.agent import SETTINGS
 from svcmesh.config.stamps import Stamps
 from svcmesh.errors import ConfigError
@@ -27,10 +27,10 @@ class Reloader:
             self._polls += 1
             return stamps(config)
 
-        async def apply_files(config: AgentConfig) -> tuple[str, ...]:
+        async def apply_files(reload: Reload) -> Reload:
             self.during_reload()
-            self._applied.put_nowait(config)
-            return ()
+            self._applied.put_nowait(reload.config)
+            return reload
 
         monkeypatch.setattr(auto_reload, "stamps", poll)
         current = CurrentConfig(load_config({"dev": True}, [directory]))

@@ -45,9 +45,9 @@ class Recorder:
     def _applier(self, name: str) -> Apply:
         return lambda config: self.calls.append(f"{name} {config.log_level}")
 
-    async def _apply_files(self, config: AgentConfig) -> list[str]:
-        self._applier("definitions")(config)
-        return ["certificates: new.pem"]
+    async def _apply_files(self, reload: Reload) -> Reload:
+        self._applier("definitions")(reload.config)
+        return replace(reload, files=("certificates: new.pem",))
 
     def _read(self, running: AgentConfig) -> Reload:
         assert running is CONFIG
@@ -96,8 +96,8 @@ async def test_gossip_key_needs_no_restart_once_it_is_installed(
     def configure(key: bytes) -> None:
         (tmp_path / "key.hcl").write_text(f'{setting} = "{b64encode(key).decode()}"')
 
-    async def apply_files(_: AgentConfig) -> list[str]:
-        return []
+    async def apply_files(reload: Reload) -> Reload:
+        return reload
 
     configure(old)
     reloading = Reloading(
