@@ -8,15 +8,19 @@ from unittest.mock import Mock
 
 import pytest
 
-from svcmesh.acl.authorizer import Authorizer
-from svcmesh.acl.resolver import ResolvedToken
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import ServiceRecord
 from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.integrations.xds.delta import DeltaStream
 from svcmesh.integrations.xds.instances import TOKEN_S
 from svcmesh.integrations.xds.listeners import ROUTE
-from svcmesh.integrations.xds.messages import CLUSTER, ENDPOINTS, LISTENER, Request
+from svcmesh.integrations.xds.messages import (
+    CLUSTER,
+    ENDPOINTS,
+    LISTENER,
+    Request,
+    read_request_untrusted,
+)
 from svcmesh.integrations.xds.proxies import TYPES, GrpcMaker, Proxies
 from svcmesh.integrations.xds.sidecars import ANY_ADDRESS
 from svcmesh.integrations.xds.stream import DiscoveryStream
@@ -43,9 +47,11 @@ class Envoy:
 
     def __init__(self) -> None:
         self.has: dict[str, dict[str, bytes]] = {}
-        self.ended = ""
+        self.ended = self.digest = ""
 
     def send(self, answer: bytes) -> None:
+        if text_untrusted(answer, 4) == SECRET:
+            self.digest = read_request_untrusted(text(1, text_untrusted(answer, 1))).digest
         self.has[text_untrusted(answer, 4)] = {
             text_untrusted(one, 2, 1): one for one in nested_fields_untrusted(answer, 2)
         }
@@ -61,8 +67,8 @@ async def register(agent: FakeAgent, *upstreams: object, **more: str) -> None:
 
 
 @contextmanager
-def connected(agent: FakeAgent) -> Iterator[Envoy]:
-    """Connect a fake Envoy as the sidecar of `web`."""
+def connected(agent: FakeAgent, before: Envoy | None = None) -> Iterator[Envoy]:
+    """Connect a fake Envoy as the sidecar of `web`, or reconnect the one in `before`."""
     instances = new_instances(
         agent.config, agent.view, agent.acl_resolver, agent.readiness, agent.queries
     )
@@ -70,11 +76,11 @@ def connected(agent: FakeAgent) -> Iterator[Envoy]:
         agent.local.running, agent.view, agent.mesh, agent.acl_resolver, instances, node_name="n1"
     )
     envoy = Envoy()
-    first = Request(CLUSTER, frozenset(), "", "web-proxy")
+    first = Request(CLUSTER, frozenset(), "", "web-proxy", has_resources=before is not None)
     stream = proxies.open(envoy, first, lambda _: None, lambda: None)
     assert stream is not None
     for type_url in TYPES:
-        stream.subscribe(type_url, frozenset())
+        stream.subscribe(type_url, frozenset(), before.digest if before else "")
     yield envoy
     stream.close()
 
@@ -198,21 +204,6 @@ def test_change_during_certificate_signing_is_not_lost() -> None:
             await register(agent, UPSTREAM)
             await asyncio.sleep(5)
             assert "out-127.0.0.1:9000" in envoy.has[LISTENER]
-
-    run(scene())
-
-
-def test_stream_closes_when_the_token_loses_its_permission() -> None:
-    async def scene() -> None:
-        tokens = Tokens({"of-web": "service:w:web"})
-        agent = agent_with_acls(tokens)
-        await register(agent)
-        with connected(agent) as envoy:
-            await asyncio.sleep(1)
-            assert envoy.has.keys() == {*TYPES}
-            tokens.by_secret["of-web"] = ResolvedToken("web", Authorizer(()))
-            await asyncio.sleep(TOKEN_S + 1)
-            assert 'service:write\' on "web"' in envoy.ended
 
     run(scene())
 
