@@ -10,7 +10,7 @@ import pytest
 
 from tests.cli.conftest import Run, StubApi
 from tests.interop.processes import wait_until
-from tests.support.jobs import CleanupJob
+from tests.support.jobs import CleanupJob, Worker
 from tests.support.pipes import LivenessPipe
 
 NODES = "/v1/catalog/nodes"
@@ -364,6 +364,15 @@ def test_job_under_a_shell_finishes_its_cleanup(api: StubApi, tmp_path: Path) ->
         wait_until(job.has_started, what="the job runs")
         watch.terminate()
     assert job.has_cleaned_up()
+
+
+def test_job_is_stopped_if_a_signal_kills_the_handlers_shell(run, api, tmp_path) -> None:
+    api.answer("/v1/catalog/nodes", [])
+    with Worker(tmp_path / "job") as job:
+        script = f"timeout 600 {job.command} & until [ -s {tmp_path}/job/pid ]; do :; done; kill $$"
+        result = run("watch", "-type=nodes", script)
+        assert job.has_cleaned_up
+    assert result.err.endswith("Error executing handler: signal: terminated\n")
 
 
 def test_failed_query_does_not_repeat_events(run, api, tmp_path, monkeypatch) -> None:

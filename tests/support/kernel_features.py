@@ -116,6 +116,13 @@ def runs_stat():
     return subprocess.run(["stat", "/"], capture_output=True).returncode == 0
 
 
+def opens_a_pidfd():
+    with suppress(AttributeError):
+        os.close(os.pidfd_open(os.getpid()))
+        return True
+    return False
+
+
 def has_precise_cpu_clock():
     def next_step_s():
         before = time.thread_time()
@@ -146,3 +153,4 @@ needs_nofollow = needs(
 )
 needs_statx = needs("the statx flags that the program stat uses", runs_stat)
 needs_cpu_clock = needs("a precise CPU clock", has_precise_cpu_clock, is_linux_only=False)
+needs_pidfd = needs("pidfd_open", opens_a_pidfd)

@@ -4,6 +4,8 @@ import asyncio
 import gc
 import os
 import resource
+import subprocess
+import sys
 from asyncio.subprocess import PIPE
 from collections.abc import Iterator
 
@@ -11,7 +13,8 @@ import pytest
 
 from svcmesh.lib.loop import children
 from svcmesh.lib.loop.children import managed_child, raise_descriptor_limit, start_child
-from tests.support.jobs import CleanupJob
+from tests.support.jobs import CleanupJob, Worker
+from tests.support.kernel_features import needs_pidfd
 from tests.support.patience import until
 
 
@@ -87,3 +90,49 @@ async def test_large_input_does_not_block_reading_the_end_of_the_output(
     del child
     gc.collect(1)
     assert (tail, caplog.messages) == (b"end", [])
+
+
+@pytest.mark.parametrize(("ending", "is_stopped"), [("kill -KILL $$", True), ("exit 3", False)])
+async def test_job_is_stopped_if_a_signal_kills_its_shell(ending, is_stopped, tmp_path):
+    with Worker(tmp_path / "job") as job:
+        script = f"timeout 600 {job.command} & read _; {ending}"
+        async with managed_child(["sh", "-c", script], grace_s=60, stdin=PIPE) as child:
+            job.wait_until_started()
+            await child.communicate(b"\n")
+        assert job.has_cleaned_up == is_stopped
+
+
+async def test_id_of_a_session_that_has_ended_gets_no_signal(monkeypatch):
+    forgotten, sent = [], []
+    unregister = children.unregister_child
+    monkeypatch.setattr(children, "SESSION_POLL_S", 0.01)
+    monkeypatch.setattr(
+        children, "unregister_child", lambda one: (unregister(one), forgotten.append(one))
+    )
+
+    async def fail_after_the_child_has_ended():
+        async with managed_child(["sleep", "0.05"]) as child:
+            await until(lambda: forgotten == [-child.pid])
+            monkeypatch.setattr(os, "kill", lambda *args: sent.append(args))
+            raise LookupError
+
+    with pytest.raises(LookupError):
+        await fail_after_the_child_has_ended()
+    assert (len(forgotten), sent) == (1, [])
+
+
+@pytest.mark.slow
+@needs_pidfd
+def test_exit_status_of_a_child_is_known_without_a_new_thread():
+    program = """if True:
+        import asyncio, threading
+        from svcmesh.lib.loop.children import start_child, wait_for_children_without_threads
+
+        async def main():
+            wait_for_children_without_threads(asyncio.get_running_loop())
+            threading.Thread.start = None
+            raise SystemExit(await (await start_child(["sh", "-c", "exit 7"])).wait())
+
+        asyncio.run(main())
+    """
+    assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 7
