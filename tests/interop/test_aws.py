@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import ssl
+import time
 import zipfile
 from pathlib import Path
 from urllib.parse import parse_qs
@@ -11,6 +12,7 @@ import psutil
 import pytest
 
 from svcmesh.cluster.lan.auto_join import find_addresses
+from svcmesh.cluster.lan.ec2 import TIMEOUT_S
 from svcmesh.errors import JoinError
 from tests.interop import aws
 from tests.interop.processes import Child, Svcmesh, fetch, killed_on_exit, running, wait_until
@@ -52,6 +54,7 @@ class ScriptedEc2(aws.Handler):
         for child in psutil.Process().children(recursive=True):
             with contextlib.suppress(psutil.Error):
                 self.server.processes += f"{child.cmdline()} {child.environ()}"
+        time.sleep(getattr(self.server, "delay_s", 0))
         self.respond(*self.server.responses.pop(0))
 
 
@@ -120,6 +123,12 @@ def test_endpoint_needs_a_certificate_that_the_host_trusts(metadata, tmp_path, m
             found(place)
         monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
         assert found(place) == ["10.0.0.1"]
+
+
+def test_patient_lookup_waits_for_a_slow_response(ec2):
+    ec2.delay_s = TIMEOUT_S + 1
+    assert asyncio.run(find_addresses([SERVERS], is_patient=True)) == (["10.0.0.1"], "")
+    assert len(ec2.requests) == 1
 
 
 def test_all_pages_are_read_and_a_throttled_request_is_repeated(ec2):
