@@ -45,6 +45,13 @@ async def test_dns_names_that_are_not_services_are_ignored(cluster: Cluster) -> 
 
 
 @in_cluster
+async def test_name_with_a_misplaced_token_is_not_recorded(cluster):
+    for rest in "&token=s", "%3FToken=s", "?tag=v1?token=s", "?dc=dc2?token=s&index=1", "?token=s":
+        cluster.server.http(f"/v1/health/service/db{rest}")
+    assert await counts(cluster) == {"db": 1}
+
+
+@in_cluster
 async def test_http_lookups_are_recorded_and_other_requests_are_not(cluster: Cluster) -> None:
     for target in (
         "/v1/health/service/DB?passing",
