@@ -7,6 +7,7 @@ from random import Random
 import pytest
 
 from dnsserver import DnsConfig, DnsServer, RemoteQuery
+from dnsserver.query_log import log_query
 from dnsserver.records import NOERROR, NXDOMAIN, SERVFAIL
 from tests.dnsserver.fakes import FakeDirectory, opt_record, query, wire_name
 from tests.dnsserver.sockets import LOOPBACK, WEB, ask_udp, framed, read_framed, web_directory
@@ -56,6 +57,13 @@ async def test_each_query_is_logged_once_at_the_debug_level(
         f"name=far.query.svcmesh. type=SRV {udp} rcode=SERVFAIL answers=0",
         "name=far.query.svcmesh. type=SRV client=127.0.0.1 network=tcp rcode=SERVFAIL answers=0",
     ]
+
+
+@pytest.mark.parametrize("form", ["{}.query.svcmesh", "_{}._tcp.query.dc1.consul"])
+def test_only_the_start_of_a_prepared_query_id_is_logged(caplog, form):
+    caplog.set_level(logging.DEBUG, "dns")
+    log_query(query(form.format("742c1143-7401-4B89-aaa3-08c0cd66bb2e")), None, "::1", "udp")
+    assert f"name={form.format('742c1143-...')}. " in caplog.text
 
 
 async def test_observer_sees_cached_and_deferred_queries_but_no_foreign_names() -> None:

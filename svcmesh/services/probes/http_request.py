@@ -10,7 +10,7 @@ from msgspec import Struct
 
 from svcmesh.lib.golang.urls import ascii_host, check_url, escaped_path, escaped_query, unbracketed
 from svcmesh.lib.loop.bounded_dict import bounded_cache
-from svcmesh.lib.redaction import redact_url
+from svcmesh.lib.redaction import redact_credentials, redact_url
 from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.kind import Header
 
@@ -58,7 +58,8 @@ def build_request(method: str, url: str, header: Header, body_bytes: int) -> Req
         host, path = ascii_host(host), escaped_path(parts.path or "/")
     except ValueError as error:
         # The parser's message can quote part of a password.
-        why = error if shown == url else "invalid URL; percent-encode special characters"
+        has_secret = redact_credentials(url) != url
+        why = "invalid URL; percent-encode special characters" if has_secret else error
         raise ProbeError(f'parse "{shown}": {why}') from None
     if parts.scheme not in ("http", "https"):
         # Without a scheme, the parser mistakes the user name for one.

@@ -112,3 +112,18 @@ def test_syntax_error_reports_line_and_column(text: str, problem: str) -> None:
 def test_arbitrary_text_parses_or_raises_hcl_error(text: str) -> None:
     with suppress(HclError):
         parse_hcl(text)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "token = f42c1143-7401-4b89-aaa3-08c0cd66bb2e",
+        "token = 742c1143-7401-4b89-aaa3-08c0cd66bb2e",
+        'token "742c1143-7401-4b89-aaa3-08c0cd66bb2e"',
+        "encrypt = pUqJrVyVRj5jsiYEkMbb2e==",
+    ],
+)
+def test_syntax_error_has_the_position_of_a_secret_but_not_its_text(text):
+    with pytest.raises(HclError, match=r"At \d+:\d+: .*\.\.\.") as raised:
+        parse_hcl(text)
+    assert "bb2e" not in str(raised.value)
