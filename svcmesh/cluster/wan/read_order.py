@@ -2,24 +2,33 @@
 
 A server that does not see a majority of its datacenter's servers may be cut off from most services
 and from its Raft leader. One that lags after a restart may have outdated ACL tokens
-(`AclResolver.is_lagging`). Both decline a read that prefers a majority, and the next server is
-asked. If no other server responds, those that declined are asked again without the preference, so
-that discovery does not need a quorum. An empty result from such a server is an error only if that
-server is alone (`catalog/readiness.py`).
+(`AclResolver.is_lagging`), and one that is out of touch with its leader misses writes
+(`store/server/leader_contact.py`). All three decline a read that prefers a majority, and the next
+server is asked. If no other server responds, those that declined are asked again without the
+preference, so that discovery does not need a quorum. An empty result from such a server is an error
+only if that server is alone (`catalog/readiness.py`).
 
 The nearest server is tried first. Servers that have left do not count toward the majority. Once a
 server has declined, the read skips servers that are known to have failed, and waits for at most
 `ASKED_MAX` others.
+
+In a datacenter without a leader, every server declines. `Declines` remembers that, so that later
+reads do not pay a round trip for each server.
 """
 
 from collections import deque
-from collections.abc import Container, Sequence
+from collections.abc import Collection, Container, Sequence
+from math import inf
 from typing import Final, NamedTuple
 
 from svcmesh.cluster.wan.server_failures import ServerAddress
+from svcmesh.cluster.wan.topology import DATACENTERS_MAX
+from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 ASKED_MAX: Final = 2
 """The maximum number of servers that one read is sent to, apart from those that cannot run it."""
+DECLINED_S: Final = 10.0
+"""How long a server that has declined a request is expected to decline the next one."""
 
 
 class Attempt(NamedTuple):
@@ -30,11 +39,20 @@ class Attempt(NamedTuple):
 
 
 class ReadOrder:
-    """Yields the attempts of one read. `failed` has the servers that are known to be down."""
+    """Yields the attempts of one read. `failed` has the servers that are known to be down.
 
-    def __init__(self, servers: Sequence[ServerAddress], failed: Container[ServerAddress]) -> None:
+    If all others are expected to decline (`all_decline`), no attempt prefers a majority.
+    """
+
+    def __init__(
+        self,
+        servers: Sequence[ServerAddress],
+        failed: Container[ServerAddress],
+        *,
+        all_decline: bool,
+    ) -> None:
         self._failed = failed
-        self._has_choice = sum(to not in failed for to in servers) > 1
+        self._has_choice = not all_decline and sum(to not in failed for to in servers) > 1
         self._unasked = deque(servers)
         self._declined: deque[ServerAddress] = deque()
         self._asked_count = 0
@@ -42,6 +60,11 @@ class ReadOrder:
     @property
     def has_next(self) -> bool:
         return self._may_ask_another or bool(self._declined)
+
+    @property
+    def declined(self) -> Collection[ServerAddress]:
+        """The servers that have declined, and have not been asked again."""
+        return self._declined
 
     @property
     def _may_ask_another(self) -> bool:
@@ -72,3 +95,22 @@ class ReadOrder:
     def _skip_failed(self) -> None:
         """Do not wait for a server that is known to be down, now that another has responded."""
         self._unasked = deque(to for to in self._unasked if to not in self._failed)
+
+
+class Declines:
+    """Remembers the datacenters in which all live servers have declined a read."""
+
+    def __init__(self) -> None:
+        self._latest: BoundedDict[str, tuple[frozenset[ServerAddress], float]]
+        self._latest = BoundedDict(DATACENTERS_MAX)
+
+    def note(self, datacenter: str, live: Collection[ServerAddress], *, now: float) -> None:
+        self._latest[datacenter] = frozenset(live), now
+
+    def forget(self, datacenter: str) -> None:
+        self._latest.pop(datacenter, None)
+
+    def age_s(self, datacenter: str, live: Collection[ServerAddress], *, now: float) -> float:
+        """Return how long ago all of `live` declined one read, or infinity if they have not."""
+        declined, at = self._latest.get(datacenter, (frozenset(), -inf))
+        return now - at if declined.issuperset(live) else inf

@@ -11,8 +11,8 @@ from gossip.serf.events import (
 from svcmesh.catalog.readiness import Doubt
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.wan.errors import doubt_error
-from svcmesh.cluster.wan.read_order import ReadOrder
-from svcmesh.cluster.wan.rpc import SLOW_S
+from svcmesh.cluster.wan.read_order import DECLINED_S, ReadOrder
+from svcmesh.cluster.wan.rpc import RECHECK_S, SLOW_S
 from svcmesh.dns.remote_codec import FoundInstances, LookupService
 from svcmesh.net.rpc import RpcError
 from tests.svcmesh.cluster.wan.virtual_datacenters import Datacenters, now, run
@@ -50,6 +50,36 @@ def test_nearest_server_that_sees_a_majority_responds_or_else_any(
         world.in_minority.update(minority)
         assert (await responder(world, agent), served) == (expected, [expected])
         assert now() - began_at < SLOW_S
+
+    run(scenario)
+
+
+def test_reads_do_not_wait_for_declines_while_all_servers_decline() -> None:
+    async def scenario(world: Datacenters) -> None:
+        serve_names(world)
+        world.in_minority.update("xy")
+        await responder(world)
+        for _ in range(3 * int(DECLINED_S)):
+            await asyncio.sleep(1)
+            declined = world.agents["y"].counters["declined"]
+            assert await responder(world) == "x"
+            assert world.agents["y"].counters["declined"] == declined
+        assert declined <= 1 + 3 * DECLINED_S / RECHECK_S
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("pauses_s", [(RECHECK_S, 1), (DECLINED_S,)], ids=["in use", "idle"])
+def test_reads_prefer_a_majority_again_once_a_server_has_one(pauses_s) -> None:
+    async def scenario(world: Datacenters) -> None:
+        serve_names(world)
+        world.in_minority.update("xy")
+        await responder(world)
+        world.in_minority.remove("y")
+        for pause_s in pauses_s:
+            await asyncio.sleep(pause_s)
+            latest = await responder(world)
+        assert latest == "y"
 
     run(scenario)
 
@@ -155,7 +185,8 @@ def test_majority_is_of_the_servers_that_have_not_left(others: str, expected: bo
 def test_order_of_attempts(servers: str, expected: str) -> None:
     """`?` marks an attempt that prefers a majority."""
     kinds = servers.split()
-    order = ReadOrder(range(len(kinds)), {to for to, kind in enumerate(kinds) if kind == "failed"})
+    failed = {to for to, kind in enumerate(kinds) if kind == "failed"}
+    order = ReadOrder(range(len(kinds)), failed, all_decline=False)
     attempts = []
     while order.has_next:
         attempt = order.next()
