@@ -2,10 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from svcmesh.lib.loop.events import is_true_within
 from svcmesh.store.results import ConsistencyMode
 from svcmesh.store.state import RESTORE, Topic
 
@@ -42,17 +42,30 @@ async def wait_for_change(
     state is current enough for a `default` read.
 
     Raises:
-        NoLeaderError: No leader confirms that the state is current.
+        NoLeaderError: No leader confirms that the state is current. A server that is cut off does
+            not wait for `wait_s` first.
     """
-    state = server.state
-
-    def watch(on_change: Callable[[], None]) -> Callable[[], object]:
-        return partial(state.cancel_watch, state.watch((topic,), on_change))
-
     await wait_until_current(server, ConsistencyMode.DEFAULT)
-    if not has_changed():
-        await is_true_within(has_changed, wait_s, watch)
-        await wait_until_current(server, ConsistencyMode.DEFAULT)
+    if has_changed():
+        return
+    with suppress(TimeoutError):
+        async with asyncio.timeout(wait_s):
+            while not has_changed():
+                await _next_change_or_cut_off(server, topic)
+                if server.contact.is_cut_off:
+                    await wait_until_current(server, ConsistencyMode.DEFAULT)
+    await wait_until_current(server, ConsistencyMode.DEFAULT)
+
+
+async def _next_change_or_cut_off(server: "StoreServer", topic: Topic) -> None:
+    happened = asyncio.Event()
+    watch = server.state.watch((topic,), happened.set)
+    cancel_contact_watch = server.contact.watch(happened.set)
+    try:
+        await happened.wait()
+    finally:
+        server.state.cancel_watch(watch)
+        cancel_contact_watch()
 
 
 async def restart_on_restore(state: "StoreState", work: Callable[[], Awaitable[None]]) -> None:

@@ -39,6 +39,7 @@ from svcmesh.store.state.operations import KvOperation
 from svcmesh.store.state.reads import AnyQuery, KvGet, KvKeys, KvList, ReadTransaction
 from tests.support.builders import new_consensus
 from tests.support.stalls import max_lines_per_iteration
+from tests.svcmesh.store.in_contact import InContact
 from tests.svcmesh.store.server.test_consensus import propose
 
 KEYS = 30_000
@@ -69,7 +70,9 @@ class Server:
         self.reads = LocalReads(
             cast(
                 "StoreServer",
-                SimpleNamespace(state=self.store, consensus=self.consensus, is_loaded=True),
+                SimpleNamespace(
+                    state=self.store, consensus=self.consensus, contact=InContact(), is_loaded=True
+                ),
             )
         )
 
