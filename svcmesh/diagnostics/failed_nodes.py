@@ -110,4 +110,5 @@ def _merged(failed: Sequence[Problem]) -> Problem:
         services=tuple(sorted({name for problem in failed for name in problem.services})),
         advice=ADVICE,
         instance_count=sum(problem.instance_count for problem in failed),
+        is_failed_member=all(problem.is_failed_member for problem in failed),
     )

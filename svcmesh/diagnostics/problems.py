@@ -134,6 +134,8 @@ class Problem(Struct, frozen=True):
     """Number of service instances that the problem affects, which orders equally severe ones."""
     is_host_up: bool | None = None
     """For a node whose agent has failed, whether its host still responds. Otherwise None."""
+    is_failed_member: bool = False
+    """True for one or many nodes whose agents have failed, and do not keep returning."""
     lookup_name: str = ""
     """The name that has the outage, such as `primary.db`, if its service may still be up."""
     is_failover: bool = False
@@ -143,6 +145,15 @@ class Problem(Struct, frozen=True):
     def ref(self) -> Ref:
         """The key by which other problems refer to this problem's subject."""
         return Ref(self.subject, self.name.lower())
+
+    @property
+    def metric_subject(self) -> str:
+        """The label `subject` in the metrics. Failed hosts have their own, `member`.
+
+        An alert fires once for each label, so a dead host would hide other hosts' failing checks.
+        """
+        is_member = self.subject is Subject.NODE and self.is_failed_member
+        return "member" if is_member else self.subject.value
 
     @property
     def is_planned(self) -> bool:

@@ -60,6 +60,19 @@ def test_failing_node_check_warns_and_does_not_page(cluster):
     assert_alerts(cluster, s1, [NODE_PROBLEMS])
 
 
+def test_dead_host_does_not_raise_the_alert_for_node_checks(cluster):
+    s1, c1 = start(cluster)
+    c1.power_off()
+    assert_alerts(cluster, s1, [MEMBER_FAILED])
+
+
+def test_failing_node_check_warns_beside_a_dead_host(cluster):
+    s1, c1, c2 = cluster.start("s1 c1 c2")
+    c1.power_off()
+    c2.put("agent/check/register", FAILING_CHECK)
+    assert_alerts(cluster, s1, [MEMBER_FAILED, NODE_PROBLEMS])
+
+
 def test_flapping_host_warns_although_each_failure_is_short(cluster):
     s1, c1 = start(cluster)
 

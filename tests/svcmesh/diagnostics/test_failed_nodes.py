@@ -59,6 +59,17 @@ def hosts():
     return hosts
 
 
+@pytest.mark.parametrize("failed", ["a1", "a1 a2 a3 b1 b2 b3"])
+def test_failed_members_are_distinguished_from_a_failing_node_check(hosts, failed):
+    hosts.fail(failed)
+    hosts.put(OwnNode(NodeId("b6")), check("critical", "disk", service_id=""))
+    nodes = [one for one in hosts.problems() if one.subject == "node"]
+    assert {one.metric_subject: one.name == "b6" for one in nodes} == {
+        "member": False,
+        "node": True,
+    }
+
+
 def test_failed_zone_comes_first_with_its_own_start_time(hosts):
     hosts.fail("a1 b1")
     hosts.break_check("a2", "web")
