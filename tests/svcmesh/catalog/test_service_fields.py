@@ -34,6 +34,7 @@ from svcmesh.services.definitions.services import (
     parse_service_definition,
 )
 from svcmesh.store.forwarding import external_records
+from tests.svcmesh.store.forwarding.test_external_records import new_catalog
 
 ROOT = Path(__file__).parents[3]
 RELEASE_1_10_0 = "d990416b"
@@ -153,7 +154,10 @@ def test_field_of_an_external_service_is_persisted(record: ServiceRecord) -> Non
 @every_record
 async def test_field_is_restored_from_a_snapshot(record: ServiceRecord) -> None:
     saved = {bodies.body_key(record, node="db"): record}
-    assert external_records.unpack_untrusted(await external_records.pack(saved.items())) == saved
+    catalog = new_catalog()
+    await external_records.replace_all(catalog, saved)
+    head = await external_records.header(catalog)
+    assert external_records.unpack_untrusted(head[external_records.HEAD_KEY]) == saved
 
 
 @pytest.mark.parametrize("name", [n for n in RECORDS if not n.startswith(NOT_IN_DEFINITIONS)])
