@@ -101,7 +101,7 @@ class PrimaryMesh:
             raise RpcError(ErrorCode.UNSIGNED, str(error)) from error
         wait_s = min(WAIT_S, wait_limit_s(timeout_s))
         await wait_for(self._store, lambda table: table.revision != revision, wait_s=wait_s)
-        update = await packed_update(self._store, revision)
+        update = await packed_update(self._store, revision, has_config=True)
         # The token may have been revoked during any of these waits.
         await self._check(request.secret)
         return update

@@ -32,6 +32,8 @@ class MeshFacts(Struct, frozen=True):
     root_expires_s_utc: int = 0
     """When the active root certificate expires; 0 if it rotates automatically or there is none."""
     age_s: float = 0.0
+    denial: str = ""
+    """Why the servers refuse every token with which this agent can fetch intentions, or empty."""
     is_open: bool = False
     """True if certificates are issued while ACLs are disabled."""
     signing_problem: str = ""
@@ -82,7 +84,13 @@ def mesh_problems(
             "This root was imported. Replace it with `svcmesh connect ca set-config`.",
             is_predicate=True,
         )
-    if facts.age_s > STALE_S:
+    if facts.denial:
+        yield agent.degraded(
+            f"cannot fetch intentions, so its sidecars ignore changes to them: {facts.denial}",
+            "Give the agent a valid token with `svcmesh acl set-agent-token agent`.",
+            is_predicate=True,
+        )
+    elif facts.age_s > STALE_S:
         yield agent.warning(
             "is using stale intentions: no server has confirmed them recently", is_predicate=True
         )

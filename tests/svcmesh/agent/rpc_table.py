@@ -31,7 +31,7 @@ from svcmesh.diagnostics.lookups.messages import ListAskedNames, ListFailingClie
 from svcmesh.dns.remote_codec import LookupLocalRoute, LookupLocalService, LookupNode, LookupService
 from svcmesh.mesh.certificates import make_key, public_key
 from svcmesh.mesh.connection_reports import ConnectionReport
-from svcmesh.mesh.replica import PollMesh
+from svcmesh.mesh.replica import PollMesh, ReportWithdrawnRoot
 from svcmesh.mesh.serving import SignLeaf
 from svcmesh.migration.cutover import rpc as cutover
 from svcmesh.migration.cutover.request import CutoverRequest
@@ -92,6 +92,7 @@ AUTHORIZED = [
     (ListAskedNames("n1"), NODE_WRITE),
     (ListFailingClients("n1"), NODE_WRITE),
     (PollMesh("n1", 1, 2), NODE_WRITE),
+    (ReportWithdrawnRoot("n1", "root"), NODE_WRITE),
     (SignLeaf("web", b"key", False), just("service", "web", "write")),
     (cutover.BeginRollback(CutoverRequest("token"), 1), ACL_WRITE),
     (cutover.PollRollbackState(cutover.Host("n1", 0), 1), ACL_WRITE),

@@ -69,7 +69,7 @@ def scene(work: Callable[[World], Coroutine[None, None, None]]) -> None:
 def test_replica_receives_changes_through_a_long_poll() -> None:
     async def work(world: World) -> None:
         copy = MeshReplica(world.servers, world.disk)
-        following = asyncio.create_task(copy.run())
+        following = asyncio.create_task(copy.run(list))
         table = await copy.use()
         assert table.authority is not None
         assert not table.authority.key
@@ -91,7 +91,7 @@ def test_burst_of_changes_arrives_in_few_updates(monkeypatch) -> None:
 
     async def work(world: World) -> None:
         copy = MeshReplica(world.servers, world.disk)
-        following = asyncio.create_task(copy.run())
+        following = asyncio.create_task(copy.run(list))
         await copy.use()
         for number in range(100):
             await world.store.change([Intention(f"i{number}", f"web{number}", "db", "deny")])
@@ -107,7 +107,7 @@ def test_burst_of_changes_arrives_in_few_updates(monkeypatch) -> None:
 def test_server_without_a_leader_does_not_confirm_an_unchanged_replica() -> None:
     async def work(world: World) -> None:
         copy = MeshReplica(world.servers, world.disk)
-        following = asyncio.create_task(copy.run())
+        following = asyncio.create_task(copy.run(list))
         await copy.use()
         world.parts.failure = NoLeaderError()
         await asyncio.sleep(100)
@@ -125,7 +125,7 @@ def test_denied_replica_fails_without_waiting() -> None:
     async def work(world: World) -> None:
         world.refuses = True
         copy = MeshReplica(world.servers, world.disk)
-        following = asyncio.create_task(copy.run())
+        following = asyncio.create_task(copy.run(list))
         with pytest.raises(MeshUnknownError, match="Permission denied"):
             await copy.use()
         assert asyncio.get_running_loop().time() < 1

@@ -116,7 +116,7 @@ UNLOADED_READS: dict[str, Callable[[Any], Awaitable[object]]] = {
     ),
     "search": lambda store: store.search.find(SearchRequest(("k",), 5), EVERYTHING),
     "mesh": lambda store: store.mesh.use(),
-    "mesh-replica": lambda store: packed_update(store.mesh, NOTHING),
+    "mesh-replica": lambda store: packed_update(store.mesh, NOTHING, has_config=False),
     "token-secrets": lambda store: store.tokens.find_secrets(["accessor"]),
     "token-replica": lambda store: handler_of(store.methods, "acl.book")(["n2", 0, 0], 1.0),
 }
