@@ -37,6 +37,8 @@ SMALL_SIDE_HOST_COUNT = 28
 """With fewer hosts, those beyond the cut are declared failed before a change can be late."""
 RESTARTS_EVERY = 12
 """One in this many seeds has many clients, and begins by restarting several of them together."""
+OLD_STATE_EVERY = 2
+"""One in this many seeds ends with a missed revocation or a recovery, if its cluster allows it."""
 WAITS_S = (0.01, 0.3, 1, 3, 8, 20, 45)
 ROUNDS = 3
 INIT_SHARE = 0.25
@@ -146,7 +148,16 @@ def random_schedule(seed):
         steps += [*checks, "ask", "watch"]
     last_check = max(index for index, step in enumerate(steps) if step == "check")
     steps.insert(last_check + 1, "restart_after_abandoned_writes")
+    if seed % OLD_STATE_EVERY == 0 and not is_uneven:
+        steps += old_state_steps(Random(seed), hosts, has_acls=has_acls)
     return "; ".join(with_wan_delays(steps, rng))
+
+
+def old_state_steps(rng, hosts, *, has_acls):
+    """Return steps in which an agent misses a revocation, or the first snapshot is recovered."""
+    if has_acls:
+        return [f"miss_revocation {rng.choice([one for one in hosts if one[0] in 'sc'])}", "check"]
+    return ["recover s1", "check"] if all(one[0] == "c" for one in hosts[1:]) else []
 
 
 def with_wan_delays(steps, rng):
