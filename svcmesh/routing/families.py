@@ -10,8 +10,8 @@ from typing import Final
 from dnsserver.instances import ServiceAnswer
 from dnsserver.pool import ServicePool, address_of
 from dnsserver.records import AAAA, A
+from svcmesh.catalog.view.answers import instance_answer
 from svcmesh.lib.loop.time_slicing import run_sliced
-from svcmesh.routing.answers import instance_answer
 from svcmesh.routing.evaluation import Choice, Decision
 from svcmesh.routing.router import Rows
 

@@ -9,6 +9,7 @@ from random import Random
 
 from dnsserver.names import CONNECT
 from svcmesh.catalog.records import HealthStatus
+from svcmesh.catalog.view.answers import instance_answer, node_answer
 from svcmesh.catalog.view.health import instance_status, is_passing
 from svcmesh.dns.remote_codec import (
     INSTANCES_MAX,
@@ -24,7 +25,6 @@ from svcmesh.lib.golang.urls import path_segment
 from svcmesh.migration.coexistence.blocking import index_of
 from svcmesh.migration.coexistence.reads import ConsulReads, Method
 from svcmesh.migration.coexistence.rows import instances_untrusted, node_untrusted
-from svcmesh.routing.answers import instance_answer, node_answer
 
 
 def name_methods(reads: ConsulReads, rng: Random) -> Mapping[str, Method]:

@@ -31,12 +31,12 @@ from svcmesh.catalog.replica.changes import (
     RecordChanged,
 )
 from svcmesh.catalog.replica.repair.sync_stages import Sync
+from svcmesh.catalog.view.answers import instance_answer
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.config import load_config
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc.token_context import TOKEN
-from svcmesh.routing.answers import instance_answer
 from tests.dnsserver.fakes import Client, query
 from tests.support.builders import (
     new_acl_resolver,

@@ -5,7 +5,7 @@ import pytest
 from dnsserver import ServiceAnswer
 from svcmesh.catalog.records import NodeRecord, ServiceRecord, TaggedAddress
 from svcmesh.catalog.replica.changes import ExternalNode
-from svcmesh.routing.answers import instance_answer
+from svcmesh.catalog.view.answers import instance_answer
 from tests.svcmesh.api.fakes import FakeAgent, config
 
 
