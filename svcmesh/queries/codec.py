@@ -67,6 +67,8 @@ class ExecuteNamedQuery(Rpc[NamedQueryResult], frozen=True):
     limit: int
     is_connect: bool = False
     """Whether to select mesh endpoints."""
+    is_dns: bool = False
+    """As in `QuerySource`."""
 
 
 def pack_query(record: QueryRecord) -> PackedQuery:

@@ -46,6 +46,8 @@ class QuerySource(Struct, frozen=True):
     """The client's permissions. None: use the request's token (`net/rpc/token_context.py`)."""
     stale_s_max: float = 0.0
     """The maximum age of a result that is served because another datacenter does not respond."""
+    is_dns: bool = False
+    """Whether the client needs an address that DNS can return. Other instances are then skipped."""
 
 
 class QueryEngine:

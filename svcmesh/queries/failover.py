@@ -20,6 +20,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import QueryRecord
+from svcmesh.catalog.view.answers import is_usable_anywhere
 from svcmesh.cluster.wan.distances import OtherDatacenters
 from svcmesh.cluster.wan.errors import NoPathError
 from svcmesh.cluster.wan.outages import PROBE_SERVICE, DatacenterOutages
@@ -73,6 +74,8 @@ class Requester(Struct, frozen=True):
     """The token's `permissions_key`, so that a change of permissions invalidates its results."""
     stale_s_max: float = 0.0
     """The maximum age of a result that is served because a datacenter does not respond."""
+    is_dns: bool = False
+    """As in `QuerySource`."""
 
 
 CURRENT_REQUEST: Final = Requester()
@@ -144,12 +147,12 @@ class QueryFailover:
                 `requester` accepts no cached result.
         """
         token = requester.token or TOKEN.get()
-        key = (query, limit, token, requester.permissions)
+        key = (query, limit, token, requester.permissions, requester.is_dns)
         began_at = self._loop.time()
 
         async def fetch() -> QueryResult:
             TOKEN.set(token)
-            return await self._query_candidates(query, limit, key)
+            return await self._query_candidates(query, limit, key, is_dns=requester.is_dns)
 
         def overdue_at(last: QueryResult) -> float:
             direct_at = began_at + stale_after_s(self._remote.round_trip_s(last.datacenter))
@@ -195,7 +198,9 @@ class QueryFailover:
                 `requester` accepts no cached result.
         """
         token = requester.token or TOKEN.get()
-        request = ExecuteNamedQuery(name, client, limit=0, is_connect=is_connect)
+        request = ExecuteNamedQuery(
+            name, client, limit=0, is_connect=is_connect, is_dns=requester.is_dns
+        )
         key = (datacenter, request, token, requester.permissions)
         began_at = self._loop.time()
 
@@ -238,7 +243,9 @@ class QueryFailover:
         rows = await collect(unpack_rows_untrusted(found.rows))
         return QueryResult(query, found.datacenter, rows, found.failovers)
 
-    async def _query_candidates(self, query: QueryRecord, limit: int, key: Hashable) -> QueryResult:
+    async def _query_candidates(
+        self, query: QueryRecord, limit: int, key: Hashable, *, is_dns: bool
+    ) -> QueryResult:
         """Query the failover datacenters in order, and return the first non-empty result.
 
         If all results are empty, return the last one. `key` is the result's cache key.
@@ -265,7 +272,7 @@ class QueryFailover:
                 # An earlier datacenter's failure must not shorten the wait for the latest one.
                 if datacenter and (now >= hedge_at or latest not in in_flight):
                     asked.add(datacenter)
-                    work = self._query_datacenter(datacenter, query, limit)
+                    work = self._query_datacenter(datacenter, query, limit, is_dns=is_dns)
                     latest = self._loop.create_task(work)
                     in_flight[latest] = len(asked), datacenter
                     round_trip_s = self._remote.round_trip_s(datacenter)
@@ -303,12 +310,15 @@ class QueryFailover:
         return QueryResult(query, answered_by, (), len(asked))
 
     async def _query_datacenter(
-        self, datacenter: str, query: QueryRecord, limit: int
+        self, datacenter: str, query: QueryRecord, limit: int, *, is_dns: bool
     ) -> QueryResult:
         request = ExecuteQuery(pack_query(local_part(query)), limit)
         response = await self._outages.call(datacenter, request, timeout_s=TIMEOUT_S)
         self._outages.note_response(datacenter)
-        return QueryResult(query, datacenter, await collect(unpack_rows_untrusted(response)))
+        rows = await collect(
+            unpack_rows_untrusted(response), is_usable_anywhere if is_dns else None
+        )
+        return QueryResult(query, datacenter, rows)
 
     async def _remote_datacenters(self) -> OtherDatacenters:
         now = self._loop.time()

@@ -75,7 +75,7 @@ def test_failover_uses_the_current_permissions_and_staleness_limit():
     world.query(service="db", nearest_n=1)
     reconfigure_directory(world.directory, only_passing=False, authorizer=authorizer, max_stale_s=7)
     world.look_up()
-    assert world.requesters == [Requester(None, permissions_key(authorizer), 7)]
+    assert world.requesters == [Requester(None, permissions_key(authorizer), 7, is_dns=True)]
 
 
 def test_ttl_is_capped_at_the_largest_that_dns_allows():
