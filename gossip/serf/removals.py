@@ -62,6 +62,11 @@ class Removals:
     def __iter__(self) -> Iterator[tuple[Removal, float]]:
         return iter(self._entries.values())
 
+    @property
+    def is_full(self) -> bool:
+        """Whether the limit is reached, so that earlier removals may have been evicted."""
+        return len(self._entries) >= REMOVALS_MAX
+
     def get(self, key: HostKey) -> tuple[Removal, float] | None:
         return self._entries.get(key)
 
