@@ -96,11 +96,9 @@ def no_failed_lookup(*lookups: tuple[Host, str, Host]) -> Iterator[None]:
 
 def restore_and_connect(site: Site, new: Host, *, lost: list[Host], remote: Host) -> None:
     client = site.w1
-    journal = file_on(client, "/var/lib/svcmesh/external.journal")
-    shutil.copy(journal, file_on(new, "/root/saved.journal"))
     output = new.machine.shell(f"cd /root; {block(PAGE, 'init -restore')}")
     print(f"\n{output}")  # noqa: T201 -- what `pytest -s` shows
-    assert "Installing saved.journal" in output
+    assert "Without -records" not in output
 
     join, join_wan = block(PAGE, "join -wan").splitlines()
     repeat(site, client, join.replace("NEW_SERVER", new.address))
