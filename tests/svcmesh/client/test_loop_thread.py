@@ -221,3 +221,57 @@ def test_calls_fail_at_once_while_the_interpreter_shuts_down(agent, tmp_path, pa
     """
     run(agent, program, str(tmp_path / "report"), patch=patch)
     assert "shutting down" in (tmp_path / "report").read_text()
+
+
+BLOCK_THE_THREAD = """
+        from svcmesh.client import ClientError, loop_thread
+
+        loop_thread.BLOCKED_S_MAX = 2
+        assert client.services()
+        gate = threads.Latch()
+        on_loop(gate.wait)
+"""
+
+
+@with_and_without_gevent
+@pytest.mark.parametrize("parameters", ["number, frame", "*_"])
+def test_signal_handler_gets_an_error_if_the_thread_is_blocked(agent, parameters, patch):
+    program = f"""{BLOCK_THE_THREAD}
+        def handler({parameters}):
+            client.services()
+
+        signal.signal(signal.SIGUSR1, handler)
+        try:
+            signal.raise_signal(signal.SIGUSR1)
+        except ClientError as error:
+            assert type(error) is ClientError and "signal handler" in str(error)
+        else:
+            raise AssertionError("no error")
+        gate.set()
+        assert client.services()
+    """
+    run(agent, program, patch=patch)
+
+
+def test_signal_handler_can_close_a_client_whose_thread_is_blocked(agent):
+    program = f"""{BLOCK_THE_THREAD}
+        signal.signal(signal.SIGUSR1, lambda *_: client.close())
+        signal.raise_signal(signal.SIGUSR1)
+        gate.set()
+        until(lambda: not count_loops())
+    """
+    run(agent, program, patch="")
+
+
+def test_other_callers_wait_for_a_blocked_thread_and_handlers_for_a_working_one(agent):
+    program = f"""{BLOCK_THE_THREAD}
+        threading.Timer(3, gate.set).start()
+        assert client.services()
+
+        results = []
+        signal.signal(signal.SIGUSR1, lambda *_: results.append(lock.wait_lost(3.5)))
+        with client.lock("k") as lock:
+            signal.raise_signal(signal.SIGUSR1)
+        assert results == [False]
+    """
+    run(agent, program, patch="")
