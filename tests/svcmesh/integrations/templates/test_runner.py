@@ -17,9 +17,9 @@ from svcmesh.client.errors import AgentUnreachableError, RequestRefusedError
 from svcmesh.client.transport import JsonResponse, Transport
 from svcmesh.integrations.templates import output
 from svcmesh.integrations.templates.dependencies import KEY_REQUESTS_MAX
+from svcmesh.integrations.templates.escaping import safe_name
 from svcmesh.integrations.templates.rendering import TemplateError
 from svcmesh.integrations.templates.runner import Job
-from svcmesh.integrations.templates.services import safe_name
 from svcmesh.lib.loop import backoff
 from svcmesh.net.acl_filtering import AclFiltering
 from svcmesh.net.api_connection import ApiConnection
