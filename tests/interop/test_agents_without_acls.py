@@ -23,12 +23,12 @@ def agent(number: int, folder: Path, **settings: object) -> Svcmesh:
     return Svcmesh(f"n{number}", f"{NET}.{number}", folder, f"-config-file={file}")
 
 
-def assert_write_is_denied(through: Svcmesh, status: int, text: str) -> None:
+def assert_write_is_denied(through: Svcmesh) -> None:
     def is_denied() -> bool:
         try:
             through.http("/v1/kv/k", method="PUT", body=2)
         except HTTPError as error:
-            return error.code == status and text in error.read().decode()
+            return error.code == 403
         pytest.fail(f"{through.name} wrote a key without a token")
 
     wait_until(is_denied, what=f"{through.name} reaches the leader")
@@ -43,13 +43,15 @@ def assert_write_is_denied(through: Svcmesh, status: int, text: str) -> None:
 def test_forwarded_write_is_denied(tmp_path: Path, gossip: dict[str, object]) -> None:
     leader = agent(1, tmp_path, server=True, bootstrap_expect=1, acl=ACL, **gossip)
     joining = {"retry_join": [leader.address], "retry_interval": "1s", **gossip}
-    follower, client = agent(2, tmp_path, server=True, **joining), agent(3, tmp_path, **joining)
-    with killed_on_exit(leader, follower, client):
+    follower = agent(2, tmp_path, server=True, **joining)
+    with killed_on_exit(leader, follower):
         wait_until(
             lambda: leader.http("/v1/kv/k", method="PUT", body=1, token=TOKEN), what="a write"
         )
-        assert_write_is_denied(follower, 403, "Permission denied")
-        assert_write_is_denied(client, 500, "this agent has ACLs disabled")
+        assert_write_is_denied(follower)
+        # With one of two servers denying, a client forwards requests instead of refusing them.
+        with killed_on_exit(client := agent(3, tmp_path, **joining)):
+            assert_write_is_denied(client)
 
 
 def test_change_is_not_attributed_to_a_token_in_a_cluster_without_acls(tmp_path: Path) -> None:

@@ -6,8 +6,11 @@ import sys
 import threading
 import time
 from base64 import b64decode
+from functools import partial
 from pathlib import Path
 from random import Random
+from urllib.error import HTTPError
+from uuid import uuid4
 
 import pytest
 
@@ -119,3 +122,49 @@ def test_dry_run_reports_missing_verify_incoming_and_an_unwritable_disk(
         assert "The store can move" in confirmed
         assert "no report" not in confirmed
         assert "verify_incoming is not set" in run("doctor", address)
+
+
+def test_clients_without_acl_settings_follow_the_servers_from_the_cutover_on(
+    tmp_path: Path,
+) -> None:
+    if CONSUL is None:
+        pytest.skip("consul is not installed")
+    token = str(uuid4())
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"master": token, "agent": token}}
+    (tmp_path / "consul.json").write_text(json.dumps({"acl": acl}))
+    command = dev_server_command("theirs", CONSUL_ADDRESS)
+    consul = Child([*command, f"-config-file={tmp_path}/consul.json"], tmp_path / "consul.log")
+    server = agent("s1", SERVERS["s1"], tmp_path, server=True, bootstrap_expect=1, acl=acl)
+    allowing = agent("allowing", SERVERS["s2"], tmp_path, acl=acl | {"default_policy": "allow"})
+    without = agent("without", CLIENT_ADDRESS, tmp_path, acl={"tokens": {"agent": token}})
+
+    def run(*words: str) -> str:
+        command = [sys.executable, "-m", "svcmesh_cli", *words, f"-token={token}"]
+        done = subprocess.run(command, capture_output=True, text=True)
+        return done.stdout + done.stderr
+
+    def instances(through: Svcmesh, secret: str) -> list[object]:
+        return through.http("/v1/health/service/web?passing", token=secret)
+
+    with killed_on_exit(consul, server, allowing, without):
+        wait_until(
+            lambda: len(server.http("/v1/agent/members", token=token)) == 4, what=server.output
+        )
+        register = partial(without.http, "/v1/agent/service/register", method="PUT", token=token)
+        wait_until(lambda: register(body={"Name": "web"}) is None, what=without.output)
+        wait_until(lambda: instances(without, token), what=without.output)
+        move = "migrate", "store", f"-http-addr={server.address}:8500"
+        wait_until(
+            lambda: "set acl { enabled = true } on without" in run(*move, "-dry-run"),
+            what=lambda: run(*move, "-dry-run"),
+        )
+        assert instances(without, token)
+
+        wait_until(lambda: "has moved" in run(*move, "-yes"), what=server.output, every_s=1.0)
+        doctor = partial(run, "doctor", f"-http-addr={without.address}:8500")
+        wait_until(lambda: "Add acl { enabled = true" in doctor(), what=doctor)
+        with pytest.raises(HTTPError, match="500"):
+            register(body={"Name": "db"})
+        wait_until(lambda: instances(allowing, "") == [], what=allowing.output)
+        assert instances(server, token)
+        assert instances(allowing, token)
