@@ -12,7 +12,8 @@ _UNUSED_SUFFIX: Final = "\U0010ffff"
 def intersection(authorizer: Authorizer, rules: Sequence[Rule]) -> Authorizer:
     """Return an authorizer that allows only what both `authorizer` and `rules` allow.
 
-    `rules` get the default policy of `authorizer`.
+    `rules` get the default policy of `authorizer`. The result can allow less than both do if the
+    names of two rules differ only in case.
     """
     both = authorizer, Authorizer(rules, default=authorizer.default)
     given = *authorizer.rules(), *rules
