@@ -18,6 +18,7 @@ NOW = 1_800_000_000.0
         (MeshFacts(signing_problem="wrong key"), "cannot sign certificates: wrong key"),
         (MeshFacts(intermediate_expires_s_utc=int(NOW) + 10**7), "intermediate CA from Consul"),
         (MeshFacts(age_s=61), "stale intentions"),
+        (MeshFacts(age_s=61, denial="ACL not found"), "ignore changes to them: ACL not found"),
         (MeshFacts(is_open=True), "certificate for any service"),
     ],
 )
