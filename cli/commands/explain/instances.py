@@ -51,7 +51,7 @@ class CatalogEntry:
     """Every address or host name that DNS might return for the instance."""
     dns_data: ServiceAnswer
     problems: tuple[str, ...]
-    """The instance's failing checks, and the tag that it lacks."""
+    """The instance's failing checks, and the tag or port that it lacks."""
 
 
 def from_verdict(verdict: Json) -> Instance:
@@ -76,7 +76,7 @@ def fetch_entries(client: Client, name: ServiceName, *, only_passing: bool) -> l
     path = f"/v1/health/{kind}/{path_segment(name.service.removeprefix(CONNECT))}"
     query = [*datacenter_query(name), ("uncounted", ""), ("local-view", "")]
     listed = client.read(path, query, timeout_s=REMOTE_TIMEOUT_S).value
-    return [_entry(one, name.tag, only_passing) for one in listed]
+    return [_entry(one, name, only_passing) for one in listed]
 
 
 def merge_instances(
@@ -113,20 +113,23 @@ def merge_instances(
     return [*instances, *chain.from_iterable(received.values())]
 
 
-def _entry(listed: Json, tag: str | None, only_passing: bool) -> CatalogEntry:
+def _entry(listed: Json, name: ServiceName, only_passing: bool) -> CatalogEntry:
     node, service = listed["Node"], listed["Service"]
     problems = [
         check_reason(check["CheckID"], check["Status"], check.get("Output") or "")
         for check in listed["Checks"]
         if not is_served(check["Status"], only_passing=only_passing)
     ]
-    if tag is not None and tag not in map(str.lower, service["Tags"] or ()):
-        problems.append(f"it has no tag {tag}")
+    if name.tag is not None and name.tag not in map(str.lower, service["Tags"] or ()):
+        problems.append(f"it has no tag {name.tag}")
+    named = [one["Port"] for one in service.get("Ports") or () if one["Name"].lower() == name.port]
+    if name.port is not None and not named:
+        problems.append(f"it has no port named {name.port}")
     address = service["Address"] or node["Address"]
     hosts = [address, *(one["Address"] for one in (service.get("TaggedAddresses") or {}).values())]
     if not service["Address"]:
         hosts += (node.get("TaggedAddresses") or {}).values()
-    where = join_host_port(address, service["Port"])
+    where = join_host_port(address, named[0] if named else service["Port"])
     return CatalogEntry(
         node["Node"],
         service["ID"],

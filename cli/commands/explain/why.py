@@ -207,7 +207,7 @@ def _explain_dns_name(client: Client, name: str, parsed: ServiceName | QueryName
     # In coexistence mode, a service's verdicts lack the instances that Consul excludes.
     if verdicts is None or (verdicts.remote and isinstance(parsed, ServiceName)):
         match parsed:
-            case ServiceName(service, None, None):
+            case ServiceName(service, None, None, None):
                 return _explain_literal(client, service, is_node=False, is_service=True)
             case QueryName(query) if denied := refusal(client, "query", query):
                 raise CommandError(denied)

@@ -9,17 +9,19 @@ from random import Random
 
 from dnsserver.names import CONNECT
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.catalog.view.answers import instance_answer, node_answer
+from svcmesh.catalog.view.answers import at_port, has_port, instance_answer, node_answer
 from svcmesh.catalog.view.health import instance_status, is_passing
 from svcmesh.dns.remote_codec import (
     INSTANCES_MAX,
     FoundInstances,
     FoundNode,
     LookupNode,
+    LookupPort,
     LookupService,
     RemoteInstance,
     pack_instance,
     pack_node,
+    port_of,
 )
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.migration.coexistence.blocking import index_of
@@ -34,7 +36,7 @@ def name_methods(reads: ConsulReads, rng: Random) -> Mapping[str, Method]:
     """
 
     async def service(datacenter: str, lookup: LookupService) -> FoundInstances:
-        name, tag = lookup.name, lookup.tag
+        name, tag, port = lookup.name, lookup.tag, port_of(lookup)
         kind = "connect" if name.startswith(CONNECT) else "service"
         response = await reads.read(
             datacenter,
@@ -45,8 +47,8 @@ def name_methods(reads: ConsulReads, rng: Random) -> Mapping[str, Method]:
         )
         found = []
         for row in instances_untrusted(response.body):
-            if instance_status(row) is not HealthStatus.CRITICAL:
-                shown = instance_answer(row, prefers_wan=lookup.prefers_wan)
+            if instance_status(row) is not HealthStatus.CRITICAL and has_port(row, port):
+                shown = at_port(instance_answer(row, prefers_wan=lookup.prefers_wan), row, port)
                 found.append(pack_instance(RemoteInstance(shown, is_passing(row))))
         sample = rng.sample(found, min(len(found), INSTANCES_MAX))
         return FoundInstances(str(index_of(response)), sample)
@@ -62,4 +64,4 @@ def name_methods(reads: ConsulReads, rng: Random) -> Mapping[str, Method]:
         shown = None if found is None else node_answer(found, prefers_wan=lookup.prefers_wan)
         return FoundNode(str(index_of(response)), None if shown is None else pack_node(shown))
 
-    return {LookupService.METHOD: service, LookupNode.METHOD: node}
+    return {LookupService.METHOD: service, LookupPort.METHOD: service, LookupNode.METHOD: node}

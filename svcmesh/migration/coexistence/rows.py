@@ -8,6 +8,7 @@ from msgspec import Struct, field
 
 from svcmesh.catalog.records import (
     CheckRecord,
+    NamedPort,
     NodeId,
     NodeRecord,
     ServiceRecord,
@@ -26,6 +27,7 @@ class _Tagged(Struct, rename="pascal"):
 
 
 class _NamedPort(Struct, rename="pascal"):
+    name: str = ""
     port: int = 0
     default: bool = False
 
@@ -213,6 +215,9 @@ def _instance(given: _Instance) -> ServiceRow:
         meta=service.meta or {},
         weight_passing=_number(service.weights.passing),
         weight_warning=_number(service.weights.warning),
+        ports=tuple(
+            NamedPort(one.name, _number(one.port), one.default) for one in service.ports or ()
+        ),
     )
     row = node.services[record.id] = ServiceRow(node, record)
     checks: dict[str, tuple[CheckRow, ...]] = {}

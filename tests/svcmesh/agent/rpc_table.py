@@ -28,7 +28,13 @@ from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
 from svcmesh.cluster.wan.topology import ListPlaces
 from svcmesh.cluster.wan.wan_keys import KeyChange
 from svcmesh.diagnostics.lookups.messages import ListAskedNames, ListFailingClients, LookupReport
-from svcmesh.dns.remote_codec import LookupLocalRoute, LookupLocalService, LookupNode, LookupService
+from svcmesh.dns.remote_codec import (
+    LookupLocalRoute,
+    LookupLocalService,
+    LookupNode,
+    LookupPort,
+    LookupService,
+)
 from svcmesh.mesh.certificates import make_key, public_key
 from svcmesh.mesh.connection_reports import ConnectionReport
 from svcmesh.mesh.replica import PollMesh, ReportWithdrawnRoot
@@ -128,6 +134,7 @@ AUTHORIZED_BY_HANDLER = [
     (PollPrimaryMesh("", -1, 0), OPERATOR_WRITE, b"CERTIFICATE"),
     (SignIntermediate("", "dc2", public_key(make_key())), OPERATOR_WRITE, b"CERTIFICATE"),
     (LookupService("web", None, "", 0.0), INSTANCE_READ, b"n1"),
+    (LookupPort("web", None, "", 0.0, port="http"), INSTANCE_READ, b"n1"),
     (LookupLocalService("web", None), INSTANCE_READ, b"n1"),
     (LookupLocalRoute("web", None, "", "n2", None, False), INSTANCE_READ, b"n1"),
     (LookupNode("n1", None, "", 0.0, True), just("node", "n1", "read"), b"n1"),

@@ -99,7 +99,8 @@ async def test_handlers_that_authorize_withhold_data_from_the_weaker_token() -> 
     """Each request is sent with and without an appended field."""
     async with acl_server("connect { enabled = true }") as server:
         await server.put("/v1/kv/app/k", "hidden")
-        await server.put("/v1/agent/service/register", {"Name": "web"})
+        ports = [{"Name": "http", "Port": 80}]
+        await server.put("/v1/agent/service/register", {"Name": "web", "Ports": ports})
         await server.http("POST", "/v1/query", {"Name": "q", "Service": {"Service": "web"}})
         session = (await server.put("/v1/session/create", {"TTL": "600s"})).json["ID"]
         pool, address = new_rpc_pool(), (ADDRESS, server.agent.config.ports.server)

@@ -172,8 +172,8 @@ class RemoteCache:
             [ServiceAnswer(NodeAnswer("far", "10.2.0.1"), "web", "", 80, 1)], None
         )
 
-    def service(self, *name: object) -> object:
-        self.asked.append(name)
+    def find_service(self, name: tuple[object, ...]) -> object:
+        self.asked.append(name[:3])
         return self._failure or self._pool
 
     def live_service(self, _: object) -> object:
