@@ -136,6 +136,16 @@ def test_queued_request_whose_body_turns_out_invalid_is_not_handled():
     run(later, scenario)
 
 
+def test_request_in_progress_whose_body_turns_out_invalid_gets_400():
+    async def scenario(peer):
+        head = b"PUT /a HTTP/1.1\r\nExpect: 100-continue\r\nTransfer-Encoding: chunked\r\n\r\n"
+        peer.writer.write(head)
+        await peer.reader.readuntil(b"100 Continue\r\n\r\n")
+        assert (await peer.exchange(b"xyz"))[1] == b"400 Bad Request"
+
+    run(echo, scenario)
+
+
 def test_request_that_waits_for_its_turn_is_not_a_slow_client():
     pending = []
 
