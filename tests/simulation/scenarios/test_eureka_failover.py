@@ -1,29 +1,13 @@
 """docs/integrate/eureka.md: "If an agent fails"."""
 
-import json
-from contextlib import suppress
-
 import pytest
 
-from tests.simulation.clients import Request
-from tests.simulation.kernel.sockets import TcpSocket
+from tests.simulation.eureka import EurekaRequest
 
 pytestmark = pytest.mark.slow
 
 EUREKA = {"ports": {"eureka": 8761}}
 LEASE_S = 300
-
-
-class EurekaRequest(Request):
-    def __init__(self, host, method, path, body=None):
-        content = json.dumps(body) if body else ""
-        head = (
-            f"{method} /eureka/apps/{path} HTTP/1.0\r\nHost: localhost\r\nAccept: application/json"
-        )
-        self._socket = TcpSocket(host=host)
-        with suppress(BlockingIOError):
-            self._socket.connect(("127.0.0.1", 8761))
-        self._socket.send(f"{head}\r\nContent-Length: {len(content)}\r\n\r\n{content}".encode())
 
 
 def statuses(node, path=""):
