@@ -35,6 +35,7 @@ def validate(
     before they copy the certificates.
     """
     # Lazy import: not needed for the help or for flag errors.
+    from svcmesh.agent.first_ca import first_ca_config
     from svcmesh.agent.server_certificate import check_tls_files
     from svcmesh.config import load_config
     from svcmesh.config.missing_tls_files import without_missing_tls_files
@@ -51,6 +52,7 @@ def validate(
             for file in missing:
                 echo(f"Warning: {file} is missing. The agent will not start without it.", err=True)
         certificates = check_tls_files(config)
+        first_ca_config(config)
     except ConfigError as error:
         hint = f"\n{FRAGMENT_HINT}" if str(error) == "data_dir cannot be empty" else ""
         raise CommandError(f"Config validation failed: {error}{hint}") from None

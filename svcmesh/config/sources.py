@@ -43,6 +43,11 @@ ENTRIES: Final = "config_entries"
 GROUPS: Final = OWN_GROUPS | UNSUPPORTED_GROUPS | {ENTRIES}
 """Paths of the objects that contain other keys."""
 
+CA_CONFIG: Final = "connect.ca_config"
+_CA_SETTINGS: Final = {
+    key.replace("_", ""): setting for key, setting in BY_KEY.items() if key.startswith(CA_CONFIG)
+}
+
 DEFINITIONS: Final = ("service", "services", "check", "checks", "watches", ENTRIES)
 """Top-level keys that hold definitions rather than settings."""
 
@@ -181,6 +186,8 @@ class _FileReader:
                     self._unknown(prefix, key, path)
             elif setting := BY_KEY.get(path):
                 self._setting(setting, raw, at=path)
+            elif path == CA_CONFIG and isinstance(raw, dict):
+                self._ca_config(raw)
             elif path in GROUPS:
                 if isinstance(raw, dict):
                     self.walk(raw, prefix=f"{path}.")
@@ -228,6 +235,15 @@ class _FileReader:
             if at == older:
                 return
         values[setting.path], self._keys[setting.path] = value, newer
+
+    def _ca_config(self, fields: Mapping[str, object]) -> None:
+        """Read `connect.ca_config`, in which Consul accepts any field, and the API's names too."""
+        for key, raw in fields.items():
+            path = f"{CA_CONFIG}.{key}"
+            if (setting := _CA_SETTINGS.get(path.lower().replace("_", ""))) is None:
+                self.source.warnings.append(f"{path} is ignored: the CA does not support it")
+            elif raw is not None:
+                self._setting(setting, str(raw) if isinstance(raw, int) else raw, at=setting.path)
 
     def _unknown(self, prefix: str, key: str, path: str) -> None:
         if path in DEFINITIONS:

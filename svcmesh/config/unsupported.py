@@ -118,7 +118,7 @@ UNSUPPORTED: Final = (
     *_ignored("service-defaults and proxy-defaults always apply", "enable_central_service_config"),
     *_ignored("this mesh feature is not supported", "ports.expose_min_port",
               "ports.expose_max_port", "ports.proxy_min_port", "ports.proxy_max_port", "xds",
-              "peering", "connect.ca_config", "connect.enable_serverless_plugin",
+              "peering", "connect.enable_serverless_plugin",
               "connect.test_ca_leaf_root_change_spread"),
     *_ignored("these request limits are not configurable", "limits.request_limits",
               "limits.rpc_client_timeout"),

@@ -22,7 +22,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from msgspec.structs import replace
 
 from svcmesh.errors import SvcmeshError
-from svcmesh.mesh.ca_config import RootSpec, root_spec
+from svcmesh.mesh.ca_config import CaConfig, RootSpec, root_spec
 from svcmesh.mesh.records import CertificateAuthority, Leaf, Root
 from svcmesh.net.tls.mesh_ca import NAME_PREFIX
 from svcmesh.net.tls.signing import (
@@ -74,6 +74,31 @@ def make_authority(settings: dict[str, str], *, now_utc: float) -> CertificateAu
     key = make_key()
     root = _root(cluster_id, key, "", life_s=RootSpec().life_s, now_utc=now_utc)
     return CertificateAuthority(cluster_id, (root,), key, settings)
+
+
+def configured_authority(config: CaConfig, *, now_utc: float) -> CertificateAuthority:
+    """Create a CA with a new trust domain, and the root and the settings that `config` chooses.
+
+    Raises:
+        AuthorityError: The key or certificate in `config` is invalid or has expired.
+    """
+    cluster_id = str(uuid4())
+    key = key_pem(_load_key(config.private_key or make_key(*config.root.key))).decode()
+    root = _root(cluster_id, key, config.root_cert, life_s=config.root.life_s, now_utc=now_utc)
+    return CertificateAuthority(
+        cluster_id, (root,), key, config.settings, config=config.public_json
+    )
+
+
+def check_provided(key: str, certificate: str) -> None:
+    """Raise `AuthorityError` unless a PEM key and its root certificate, if any, are fit for a CA.
+
+    Expiration is ignored, because a server must start even if its first root was replaced long ago.
+    """
+    _load_key(key)
+    if certificate:
+        begins_utc = _load(certificate).not_valid_before_utc.timestamp()
+        _root("", key, certificate, life_s=0.0, now_utc=begins_utc)
 
 
 def with_root(

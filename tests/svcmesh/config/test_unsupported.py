@@ -17,9 +17,9 @@ def test_ignored_setting_warning_names_the_file_and_key(write: Write) -> None:
     warnings = load(path).warnings
     named = [warning.removeprefix(f"{path}: ").split(" is ignored: ")[0] for warning in warnings]
     assert named == [
-        "ui_dir", "ui_config.dir", *list(harmless)[2:5], "connect.ca_config", "non_voting_server",
-        "raft_protocol", "acl.policy_ttl", "auto_encrypt.dns_san", "ports.expose_min_port",
-        "dns_config.use_cache",
+        "ui_dir", "ui_config.dir", *list(harmless)[2:5], "connect.ca_config.a",
+        "non_voting_server", "raft_protocol", "acl.policy_ttl", "auto_encrypt.dns_san",
+        "ports.expose_min_port", "dns_config.use_cache",
     ]  # fmt: skip
 
 
