@@ -1,10 +1,12 @@
 """Store cutover from a real Consul server and rollback, while clients write and hold a lock."""
 
 import json
+import shutil
 import subprocess
 import sys
 from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -44,9 +46,8 @@ def move(*flags: str) -> None:
     wait_until(has_moved, what=lambda: outputs[-1], every_s=1.0)
 
 
-def test_rollback_preserves_writes_made_after_the_cutover(
-    tmp_path: Path, request: pytest.FixtureRequest
-) -> None:
+def start_hosts(tmp_path: Path, request: pytest.FixtureRequest):
+    """Return a Consul server's host, a svcmesh server, and the command of the host's standby."""
     if CONSUL is None:
         pytest.skip("consul is not installed")
     host = Host(
@@ -70,6 +71,20 @@ def test_rollback_preserves_writes_made_after_the_cutover(
         flags,
     )
     command = [sys.executable, "-m", "svcmesh_cli", "agent", "-config-file", str(host.svcmesh)]
+    return host, agent, command
+
+
+def wait_for_two_voters(agent: Svcmesh) -> None:
+    wait_until(
+        lambda: len(agent.http("/v1/operator/autopilot/state")["Voters"]) == 2,
+        what="both are servers",
+    )
+
+
+def test_rollback_preserves_writes_made_after_the_cutover(
+    tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    host, agent, command = start_hosts(tmp_path, request)
     successor = Child(command, tmp_path / "successor.log")
     with killed_on_exit(agent, successor), ThreadPoolExecutor() as others:
         wait_until(
@@ -87,10 +102,7 @@ def test_rollback_preserves_writes_made_after_the_cutover(
             migration = others.submit(host.migrate)
             move("-yes")
             assert migration.result().returncode == 0, migration.result().stderr
-            wait_until(
-                lambda: len(agent.http("/v1/operator/autopilot/state")["Voters"]) == 2,
-                what="both are servers",
-            )
+            wait_for_two_voters(agent)
             # The host's retry_join lists only itself, so it must have dialed the svcmesh server.
             assert "synced: 1 node" not in successor.output()
             agent.http("/v1/kv/deleted", method="DELETE")
@@ -120,3 +132,34 @@ def test_rollback_preserves_writes_made_after_the_cutover(
             == "The rollback was undone: svcmesh's store is authoritative again\n"
         )
         wait_until(lambda: agent.http("/v1/kv/lock")[0]["Session"] == session, what="lock kept")
+
+
+def test_consul_continues_above_the_indexes_that_a_recovery_has_skipped(
+    tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    host, agent, command = start_hosts(tmp_path, request)
+    successor = Child(command, tmp_path / "successor.log")
+    with killed_on_exit(agent, successor), ThreadPoolExecutor() as others:
+        wait_until(lambda: agent.http("/v1/kv/key", method="PUT", body=1), what=agent.output)
+        wait_until(lambda: " ready: " in successor.output(), what=successor.output)
+        migration = others.submit(host.migrate)
+        move("-yes")
+        assert migration.result().returncode == 0, migration.result().stderr
+        wait_for_two_voters(agent)
+
+        successor.kill()
+        wait_until(lambda: agent.http("/v1/operator/raft/recover", method="PUT"), what=agent.output)
+        wait_until(lambda: agent.http("/v1/kv/key", method="PUT", body=2), what=agent.output)
+        index = agent.http("/v1/kv/key")[0]["ModifyIndex"]
+        assert index > 2**24
+        shutil.rmtree(Path(json.loads(host.svcmesh.read_text())["data_dir"], "raft"))
+        with killed_on_exit(Child(command, tmp_path / "restarted.log")):
+            wait_for_two_voters(agent)
+            rollback = others.submit(host.migrate, "-back")
+            move("-back")
+            assert rollback.result().returncode == 0, rollback.result().stderr
+            (stored,) = http(CONSUL_ADDRESS, "/v1/kv/key")
+            assert (b64decode(stored["Value"]), stored["ModifyIndex"]) == (b"2", index)
+            write = partial(agent.http, f"/v1/kv/key?cas={index}", method="PUT", body=3)
+            wait_until(write, what=agent.output)
+            assert index < http(CONSUL_ADDRESS, "/v1/kv/key")[0]["ModifyIndex"] < 2**31
