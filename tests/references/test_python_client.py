@@ -1,7 +1,7 @@
 from pathlib import Path
 
 from svcmesh import client
-from tests.references.python_client import FORMER_NAMES, SECTIONS, exceptions, reference
+from tests.references.python_client import SECTIONS, exceptions, reference
 
 PAGE = Path(__file__).parents[2] / "docs/reference/python-client-reference.md"
 
@@ -13,4 +13,4 @@ def test_client_reference_is_up_to_date() -> None:
 def test_every_public_class_is_in_the_reference() -> None:
     listed = {*" ".join(SECTIONS.values()).split(), *(kind.__name__ for kind in exceptions())}
     classes = {name for name in client.__all__ if isinstance(getattr(client, name), type)}
-    assert classes - set(FORMER_NAMES) == listed
+    assert classes == listed
