@@ -15,13 +15,13 @@ from svcmesh.api.common.server_settings import has_key_list_policy
 from svcmesh.api.components import Call
 from svcmesh.net.http.messages import ApiError
 
-_PREFIX_PARAMETERS: Final = frozenset({"recurse", "keys", "locks", "folder"})
+PREFIX_PARAMETERS: Final = frozenset({"recurse", "keys", "locks", "folder"})
 """Parameters that make the path a key prefix instead of a single key."""
 
 
 def _check_read(call: Call) -> None:
     """Require `key:read` for one key, or `key:list` for a prefix if the list policy is on."""
-    is_prefix = not _PREFIX_PARAMETERS.isdisjoint(call.params)
+    is_prefix = not PREFIX_PARAMETERS.isdisjoint(call.params)
     # A history is that of one key whatever the other parameters are, and is not filtered.
     if not is_prefix or "history" in call.params:
         require(call, Resource.KEY, AccessLevel.READ, call.rest)
@@ -30,13 +30,13 @@ def _check_read(call: Call) -> None:
 
 def check_list_permission(call: Call) -> None:
     """Require `key:list` if the request reads a prefix and the list policy is on."""
-    if not _PREFIX_PARAMETERS.isdisjoint(call.params) and has_key_list_policy(call):
+    if not PREFIX_PARAMETERS.isdisjoint(call.params) and has_key_list_policy(call):
         require(call, Resource.KEY, AccessLevel.LIST, call.rest)
 
 
 def _missing_read_access(call: Call, authorizer: Authorizer) -> RequiredAccess | None:
     """Return the missing permission if no key under the requested prefix is readable."""
-    if not _PREFIX_PARAMETERS & call.params.keys() or authorizer.allows_some(
+    if not PREFIX_PARAMETERS & call.params.keys() or authorizer.allows_some(
         Resource.KEY, AccessLevel.READ, call.rest
     ):
         return None

@@ -295,6 +295,9 @@ class QueryFailover:
                     except SvcmeshError as error:
                         problem = f"datacenter {datacenter}: {error}"
                         failed.add(datacenter)
+                        if isinstance(error, RpcError) and error.code == ErrorCode.DENIED:
+                            # The permission for the last result has been revoked.
+                            self._cache.discard_from(datacenter, key)
                         continue
                     if outcome.rows:
                         return replace(outcome, failovers=number)

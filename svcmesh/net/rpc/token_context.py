@@ -13,5 +13,8 @@ ANONYMOUS: Final = "anonymous"
 TOKEN: Final[ContextVar[str | None]] = ContextVar("token", default=None)
 """The token's secret ID. None if an agent acts on its own behalf, which only servers may do."""
 
+IS_TOKEN_WITHHELD: Final[ContextVar[bool]] = ContextVar("is_token_withheld", default=False)
+"""Whether the caller's token stayed in another datacenter (`svcmesh/acl/withheld_tokens.py`)."""
+
 CALLER: Final[ContextVar[str]] = ContextVar("caller", default="")
 """The address of the agent whose RPC call is being handled."""

@@ -18,6 +18,8 @@ class ScriptedPool:
     A response is a result or an exception, or a delay in seconds and one of those.
     """
 
+    sends_tokens_remotely = True
+
     def __init__(self, **responses):
         self._responses = {
             name: list(each) for name, each in ({"link": [Link()]} | responses).items()
