@@ -94,6 +94,8 @@ def test_client_refuses_http_requests_only_while_the_servers_enforce_deny(cluste
     s1, c1 = start(cluster)
     index = c1.http(*REQUESTS[0]).index
     waiting = c1.begin("GET", f"health/service/payroll?index={index}")
+    log = c1.begin("GET", "agent/monitor?loglevel=debug")
+    cluster.advance(1)
 
     enforce(cluster, s1)
     for token in "", ROOT:
@@ -101,6 +103,8 @@ def test_client_refuses_http_requests_only_while_the_servers_enforce_deny(cluste
     assert is_refusal(c1.http("GET", "agent/doctor"))
     s1.register("payroll", 5433)
     assert is_refusal(waiting.wait())
+    assert log.is_done()
+    assert "payroll" not in log.wait().text
     assert s1.get("catalog/services").keys() == {"consul", "payroll"}
 
     enforce(cluster, s1, is_enforced=False)
@@ -116,7 +120,8 @@ def test_dns_shows_only_what_the_anonymous_token_may_read(cluster):
     enforce(cluster, s1)
     for name in "payroll.service", "payroll.service.dc1", "own.service", "none.service":
         assert c1.dns(name) == NXDOMAIN, name
-    assert c1.dns("pay.query") == c1.dns("s1.node", "A") == c1.dns("none.node", "A") == SERVFAIL
+    assert c1.dns("s1.node", "A") == c1.dns("none.node", "A") == NXDOMAIN
+    assert c1.dns("pay.query") == SERVFAIL
 
     allow_anonymous(s1, 'service "payroll" { policy = "read" } node_prefix "" { policy = "read" }')
     cluster.advance(1)
@@ -190,6 +195,15 @@ def test_last_result_outlasts_a_restart_without_servers(cluster, is_enforced):
     c1.start()
     for _ in cluster.during(30, every_s=10):
         assert refuses(c1) is is_enforced
+
+
+@pytest.mark.parametrize("content", [b"", b"1", b'"dc', b'"dc1"', b'"elsewhere"'])
+def test_saved_result_applies_unless_it_is_from_another_datacenter(cluster, content):
+    [c1] = cluster.start("c1")
+    c1.stop()
+    (c1.data_dir / "servers-deny").write_bytes(content)
+    c1.start()
+    assert refuses(c1) is (content != b'"elsewhere"')
 
 
 def test_requests_that_wait_for_the_first_sync_are_refused(cluster):
