@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import asynccontextmanager
+from random import Random
 
 import pytest
 
@@ -11,16 +12,22 @@ from svcmesh.catalog.records import HealthStatus
 from svcmesh.integrations.docker import follower
 from svcmesh.integrations.docker.follower import ContainerFollower
 from svcmesh.integrations.docker.ports import Placement
+from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.services.checks.table import CheckConfig
+from svcmesh.services.local import LocalSettings
+from svcmesh.services.probes.docker_api import DockerError
+from tests.support.builders import new_local_state
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.integrations.docker.fake_docker import container
 from tests.svcmesh.services.host import Host
-from tests.svcmesh.services.world import Published, local_state
+from tests.svcmesh.services.world import Published
 
 DAY_S = 86400
 DB = "host1:db:6379"
 CHECK = f"container:{DB}"
 HEALTHY = ("passing", "healthy, started at 2026-01-01T00:00:00.123Z")
 STARTING = ("critical", "starting")
+RUNNING = ("passing", "running")
 
 
 class Engine:
@@ -31,14 +38,19 @@ class Engine:
     def __init__(self):
         self.db = container("db", health="healthy")
         self.state = self.db["State"]
+        self.is_down = False
         self._disconnected = asyncio.Event()
 
     async def get(self, path, **_):
+        if self.is_down:
+            raise DockerError("connection refused")
         running = [self.db] if self.state["Running"] else []
         return json.dumps(running if path == "/containers/json" else self.db).encode()
 
     @asynccontextmanager
     async def events(self, **_):
+        if self.is_down:
+            raise DockerError("connection refused")
         yield self
 
     def __aiter__(self):
@@ -79,10 +91,13 @@ def slow_timers(monkeypatch):
 
 
 @asynccontextmanager
-async def agent(host):
+async def agent(host, **settings):
     # After 194 days, a float cannot resolve asyncio's default of 1 ns, and no timer would fire.
     asyncio.get_running_loop()._clock_resolution = 1e-6
-    host.local = local_state(host.disk, Published())
+    local_settings = LocalSettings("n1", **settings)
+    host.local = new_local_state(
+        GroupCommitter(host.disk), Published(), local_settings, rng=Random(1)
+    )
     host.local.load(host.saved, ())
     subject = ContainerFollower(Engine.socket, host.local, Placement("host1", "10.0.0.5"), None)
     await subject.start()
@@ -198,3 +213,51 @@ async def test_scan_of_an_unchanged_container_writes_nothing(host, engine, is_ru
         writes = host.disk.writes
         await asyncio.sleep(3 * follower.SCAN_INTERVAL_S)
         assert (result(host), host.disk.writes) == (expected, writes)
+
+
+@in_virtual_time
+async def test_healthy_container_survives_a_live_restore_with_discarded_output(host, engine):
+    async with agent(host, checks=CheckConfig(discards_output=True)):
+        await engine.restart("starting")
+        assert result(host) == HEALTHY
+
+
+@in_virtual_time
+async def test_container_without_a_health_check_is_paused_with_a_full_disk(host, engine):
+    del engine.state["Health"]
+    async with agent(host):
+        assert result(host) == RUNNING
+        host.disk.is_full = True
+        await engine.restart("none", Paused=True)
+        assert result(host) == ("critical", "paused")
+        await engine.restart("none", Paused=False)
+        assert result(host) == RUNNING
+
+
+@pytest.mark.parametrize(("is_paused", "status"), [(False, "passing"), (True, "critical")])
+@in_virtual_time
+async def test_container_without_a_health_check_is_registered_with_its_true_status(
+    host, engine, is_paused, status
+):
+    engine.state |= {"Health": None, "Paused": is_paused}
+    async with agent(host):
+        assert host.local.running.table[CHECK].definition.status == status
+
+
+@pytest.mark.parametrize(("health", "expected"), [("none", RUNNING), ("healthy", HEALTHY)])
+@in_virtual_time
+async def test_container_is_critical_after_a_reboot_until_docker_reports_it(
+    host, engine, health, expected
+):
+    engine.state["Health"]["Status"] = health
+    async with agent(host):
+        engine.is_down = True
+    async with agent(host):
+        assert result(host) == expected
+    host.boot_id = "second boot"
+    async with agent(host):
+        await asyncio.sleep(60)
+        assert result(host) == ("critical", "")
+        engine.is_down = False
+        await asyncio.sleep(2.5)
+        assert result(host) == expected
