@@ -136,6 +136,13 @@ def test_removed_critical_check_explains_only_a_recent_deregistration(between, t
     [
         ([put(FAILING)], "web", "", "while check c was critical"),
         ([put(FAILING), delete(FAILING), REMOVAL_S], "web", "", ""),
+        ([put(replace(FAILING, id="container:web", output=""))], "web", "", ""),
+        (
+            [put(replace(FAILING, id="container:web", output="unhealthy"))],
+            "web",
+            "",
+            "while check container:web was critical",
+        ),
         ([put(maintenance("web"))], "other", "killed", "after a crash: killed"),
         ([put(maintenance("web")), put(sidecar())], "proxy", "killed", ""),
     ],
