@@ -120,3 +120,10 @@ def test_unknown_service_is_logged_once(tmp_path: Path, caplog: pytest.LogCaptur
     assert "WARNING" not in caplog.text
     assert render(tmp_path, 2 * ROUTED, runs=2, web=[], services={"db": []}) == ""
     assert caplog.text.count('unknown service "web"') == 1
+
+
+def test_service_omits_an_address_that_dns_cannot_return(tmp_path: Path) -> None:
+    addresses = "10.0.0.1:80", "10.0.0.300", "db.example", "2001:db8::1"
+    entries = [entry(str(number), address=one) for number, one in enumerate(addresses)]
+    template = "{% for one in service('web') %}{{ one.address }} {% endfor %}"
+    assert render(tmp_path, template, web=entries) == "db.example 2001:db8::1"
