@@ -207,3 +207,15 @@ async def test_queries_that_the_dns_cache_counts_are_added_once(cluster: Cluster
     repeats["10.7.0.7"] += 4
     assert await counts(cluster) == {"db": 5}
     assert repeats == {}
+
+
+@in_cluster
+async def test_unknown_port_is_no_failure_of_its_service(cluster: Cluster) -> None:
+    cluster.server.dns("db.service.sql.port")
+    cluster.server.dns("db.service.typo.port", NXDOMAIN)
+    cluster.server.dns("db.service.sql.port.dc2.dc", SERVFAIL)
+    assert await counts(cluster) == {
+        "db": 1,
+        "db.service.typo.port": 1,
+        "db.service.sql.port.dc2": 1,
+    }
