@@ -160,3 +160,10 @@ async def test_suspected_instance_stays_if_it_is_the_only_one_with_the_tag(agent
     agent.view.suspects.update("a", is_suspected=True)
     api = DirectApi(agent)
     assert [ids(await api.get(WEB + tag)) for tag in ("", "&tag=Blue")] == [["b"], ["a"]]
+
+
+@in_virtual_time
+async def test_instance_with_a_url_is_skipped_only_on_request(api):
+    add_node(api.agent, "url", "https://web.example.test")
+    assert ids(await api.get(WEB)) == ["url"]
+    assert ids(await api.get(f"{WEB}&usable-address")) == []
