@@ -147,6 +147,19 @@ def test_job_on_a_terminal_is_stopped_without_the_other_members_of_its_group(age
     assert (job.has_cleaned_up, daemon.has_cleaned_up, neighbor.is_running) == (True, True, True)
 
 
+def test_ctrl_c_stops_the_daemon_of_a_child_that_traps_it_and_exits(agent, worker):
+    daemon = worker("daemon")
+    script = f"trap 'exit 0' INT; setsid -f {daemon.command}; echo; read _"
+    keyboard, terminal = (os.fdopen(one, "r+b", buffering=0) for one in os.openpty())
+    prefix = ("env", "--default-signal=INT")
+    with keyboard, terminal, lock(script, "-pass-stdin", prefix=prefix, stdin=terminal) as command:
+        command.stdout.readline()
+        daemon.wait_until_started()
+        os.killpg(command.pid, signal.SIGINT)
+        command.wait(DEADLINE_S)
+    assert daemon.has_cleaned_up
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to start another user's process")
 @pytest.mark.parametrize("ending", ["second signal", "exit"])
 @pytest.mark.parametrize("script", ["setsid -f {}; sleep 600", "exec {}"], ids=["daemon", "child"])

@@ -1,5 +1,6 @@
 """Child processes are terminated when their parent exits, even if it is killed."""
 
+import os
 import shutil
 import signal
 import subprocess
@@ -99,6 +100,7 @@ def test_guard_stops_whole_jobs_and_nothing_else(shell, tmp_path):
             assert parent.stdout.readline() == b"guarded\n"
             for worker in (shared, neighbor, daemon, deaf, *jobs):
                 worker.wait_until_started()
+            os.kill(jobs[1].pid, signal.SIGSTOP)
             parent.kill()
         for worker in (shared, deaf, *jobs):
             worker.wait_until_gone()
