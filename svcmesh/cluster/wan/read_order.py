@@ -11,24 +11,16 @@ only if that server is alone (`catalog/readiness.py`).
 The nearest server is tried first. Servers that have left do not count toward the majority. Once a
 server has declined, the read skips servers that are known to have failed, and waits for at most
 `ASKED_MAX` others.
-
-In a datacenter without a leader, every server declines. `Declines` remembers that, so that later
-reads do not pay a round trip for each server.
 """
 
 from collections import deque
-from collections.abc import Collection, Container, Sequence
-from math import inf
+from collections.abc import Container, Sequence
 from typing import Final, NamedTuple
 
 from svcmesh.cluster.wan.server_failures import ServerAddress
-from svcmesh.cluster.wan.topology import DATACENTERS_MAX
-from svcmesh.lib.loop.bounded_dict import BoundedDict
 
 ASKED_MAX: Final = 2
 """The maximum number of servers that one read is sent to, apart from those that cannot run it."""
-DECLINED_S: Final = 10.0
-"""How long a server that has declined a request is expected to decline the next one."""
 
 
 class Attempt(NamedTuple):
@@ -41,7 +33,7 @@ class Attempt(NamedTuple):
 class ReadOrder:
     """Yields the attempts of one read. `failed` has the servers that are known to be down.
 
-    If all others are expected to decline (`all_decline`), no attempt prefers a majority.
+    If all others are known to decline (`declines.py`), no attempt prefers a majority.
     """
 
     def __init__(
@@ -62,7 +54,7 @@ class ReadOrder:
         return self._may_ask_another or bool(self._declined)
 
     @property
-    def declined(self) -> Collection[ServerAddress]:
+    def declined(self) -> Container[ServerAddress]:
         """The servers that have declined, and have not been asked again."""
         return self._declined
 
@@ -95,22 +87,3 @@ class ReadOrder:
     def _skip_failed(self) -> None:
         """Do not wait for a server that is known to be down, now that another has responded."""
         self._unasked = deque(to for to in self._unasked if to not in self._failed)
-
-
-class Declines:
-    """Remembers the datacenters in which all live servers have declined a read."""
-
-    def __init__(self) -> None:
-        self._latest: BoundedDict[str, tuple[frozenset[ServerAddress], float]]
-        self._latest = BoundedDict(DATACENTERS_MAX)
-
-    def note(self, datacenter: str, live: Collection[ServerAddress], *, now: float) -> None:
-        self._latest[datacenter] = frozenset(live), now
-
-    def forget(self, datacenter: str) -> None:
-        self._latest.pop(datacenter, None)
-
-    def age_s(self, datacenter: str, live: Collection[ServerAddress], *, now: float) -> float:
-        """Return how long ago all of `live` declined one read, or infinity if they have not."""
-        declined, at = self._latest.get(datacenter, (frozenset(), -inf))
-        return now - at if declined.issuperset(live) else inf

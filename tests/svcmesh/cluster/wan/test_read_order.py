@@ -10,9 +10,11 @@ from gossip.serf.events import (
 )
 from svcmesh.catalog.readiness import Doubt
 from svcmesh.cluster.lan.lan import LanPool
+from svcmesh.cluster.wan.declines import RECHECK_S, Declines
 from svcmesh.cluster.wan.errors import doubt_error
-from svcmesh.cluster.wan.read_order import DECLINED_S, ReadOrder
-from svcmesh.cluster.wan.rpc import RECHECK_S, SLOW_S
+from svcmesh.cluster.wan.messages import Request
+from svcmesh.cluster.wan.read_order import ReadOrder
+from svcmesh.cluster.wan.rpc import SLOW_S
 from svcmesh.dns.remote_codec import FoundInstances, LookupService
 from svcmesh.net.rpc import RpcError
 from tests.svcmesh.cluster.wan.virtual_datacenters import Datacenters, now, run
@@ -56,30 +58,42 @@ def test_nearest_server_that_sees_a_majority_responds_or_else_any(
 
 def test_reads_do_not_wait_for_declines_while_all_servers_decline() -> None:
     async def scenario(world: Datacenters) -> None:
-        serve_names(world)
+        served = serve_names(world)
         world.in_minority.update("xy")
         await responder(world)
-        for _ in range(3 * int(DECLINED_S)):
-            await asyncio.sleep(1)
+        for pause_s in 0.5, 1, 30.5 * RECHECK_S:
+            await asyncio.sleep(pause_s)
             declined = world.agents["y"].counters["declined"]
             assert await responder(world) == "x"
             assert world.agents["y"].counters["declined"] == declined
-        assert declined <= 1 + 3 * DECLINED_S / RECHECK_S
+        assert declined <= 32
+        assert served == ["x"] * 4
 
     run(scenario)
 
 
-@pytest.mark.parametrize("pauses_s", [(RECHECK_S, 1), (DECLINED_S,)], ids=["in use", "idle"])
-def test_reads_prefer_a_majority_again_once_a_server_has_one(pauses_s) -> None:
+def test_reads_prefer_a_majority_again_once_a_server_has_one() -> None:
     async def scenario(world: Datacenters) -> None:
-        serve_names(world)
+        served = serve_names(world)
         world.in_minority.update("xy")
         await responder(world)
         world.in_minority.remove("y")
-        for pause_s in pauses_s:
-            await asyncio.sleep(pause_s)
-            latest = await responder(world)
-        assert latest == "y"
+        await asyncio.sleep(1.5 * RECHECK_S)
+        assert await responder(world) == "y"
+        await asyncio.sleep(10 * RECHECK_S)
+        assert served == ["x", "y", "y"]
+
+    run(scenario)
+
+
+def test_server_that_returns_is_preferred_to_those_that_have_declined() -> None:
+    async def scenario(world: Datacenters) -> None:
+        declines = Declines(keepalive=None)
+        declines.note(Request("DC2", "method", None, b"", False, 0.0), ["x", "y"])
+        assert declines.do_all_decline("dc2", ["y", "x"])
+        assert not declines.do_all_decline("dc2", ["x", "y", "z"])
+        assert not declines.do_all_decline("dc3", ["x", "y"])
+        await declines.close()
 
     run(scenario)
 
