@@ -1,5 +1,6 @@
 """Extends the steps with the return of old state: a missed revocation, and an older snapshot."""
 
+from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.model import revocation
 from tests.simulation.model.records import KINDS, Storage
 from tests.simulation.model.returns import ReturnSteps
@@ -90,5 +91,5 @@ class RecoverySteps(ReturnSteps):
 
 
 def _write_index(server):
-    server.put("kv/fence", 1)
+    server.put("kv/fence", scheduler.next_number())
     return server.get("kv/fence")[0]["ModifyIndex"]
