@@ -49,13 +49,19 @@ function updateInPlace(parent, wanted) {
   return true;
 }
 
+const isUnkeyed = (child) => child?.props?.key === undefined;
+
 function reconcile(parent, wanted, space) {
   if (updateInPlace(parent, wanted)) return;
   const keyed = new Map();
+  let unkeyedCount = 0;
   // This is several times as fast as iterating over `childNodes`.
   for (let node = parent.firstChild; node; node = node.nextSibling) {
-    if (node.key !== undefined) keyed.set(node.key, node);
+    if (node.key === undefined) unkeyedCount += 1;
+    else keyed.set(node.key, node);
   }
+  // If a note takes the place of its placeholder, the form after it must stay, or it would lose the focus.
+  const keepsPlaces = unkeyedCount > 0 && unkeyedCount === wanted.filter(isUnkeyed).length;
   if (keyed.size) {
     // Remove obsolete nodes first, so that the remaining ones do not have to move.
     const keys = new Set(wanted.map((child) => child?.props?.key));
@@ -66,7 +72,13 @@ function reconcile(parent, wanted, space) {
     const key = child?.props?.key;
     let node = key === undefined ? next : keyed.get(key);
     keyed.delete(key); // A sibling with the same key needs a node of its own.
-    if (!node || node.key !== key || !isLike(node, child)) node = make(child, space);
+    if (!node || node.key !== key || !isLike(node, child)) {
+      node = make(child, space);
+      if (keepsPlaces && key === undefined && next && next.key === undefined) {
+        next.replaceWith(node);
+        next = node;
+      }
+    }
     if (node === next) next = next.nextSibling;
     else parent.insertBefore(node, next);
     update(node, child);
