@@ -17,7 +17,7 @@ from tests.interop.processes import PATIENCE_S, require_program
 
 KEYS = {
     "Backspace": 8, "Tab": 9, "Enter": 13, "Escape": 27, "PageDown": 34, "End": 35, "Home": 36,
-    "ArrowLeft": 37, "ArrowUp": 38, "ArrowRight": 39, "ArrowDown": 40,
+    "ArrowLeft": 37, "ArrowUp": 38, "ArrowRight": 39, "ArrowDown": 40, "Delete": 46,
 }  # fmt: skip
 CONTROL = 2
 """The bit of the Ctrl key in the modifiers of a key event."""
@@ -216,16 +216,23 @@ class Page:
             )
 
     def type(self, text: str) -> None:
-        """Type into the focused element."""
+        """Type into the focused element, key by key, because a page redraws after each."""
+        for letter in text:
+            self.press("Enter" if letter == "\n" else letter)
+
+    def paste(self, text: str) -> None:
+        """Insert text into the focused element at once."""
         self.call("Input.insertText", text=text)
 
     def fill(self, selector: str, text: str) -> None:
         """Replace the content of a field by typing."""
-        self.run(f"document.querySelector({json.dumps(selector)}).select()")
-        self.type(text)
+        self.run(f"document.querySelector({json.dumps(selector)}).focus()")
+        self.press("a", with_control=True)
+        self.type(text) if text else self.press("Backspace")
 
     def press(self, key: str, *, with_control: bool = False) -> None:
-        code = KEYS.get(key, ord(key[0].upper()))
+        # The ASCII code of a punctuation mark is the key code of another key, such as Delete.
+        code = KEYS.get(key, ord(key[0].upper()) if key.isascii() and key.isalnum() else 0)
         given = {"key": key, "windowsVirtualKeyCode": code, "code": key}
         if with_control:
             given["modifiers"] = CONTROL

@@ -38,7 +38,8 @@ class ReverseProxy(ThreadingHTTPServer):
         self.cookie = None
         """If set, a request without this cookie is redirected to a URL that sets it, and back."""
         self.error_page = None
-        """If set, API requests get this HTML with status 502."""
+        """If set, API requests get this text with `error_status`. It is HTML if it has a tag."""
+        self.error_status = 502
         self.loses_writes = False
         """Whether the response to a PUT request is replaced by a 504."""
 
@@ -68,7 +69,8 @@ class _Handler(BaseHTTPRequestHandler):
             elif proxy.requires_login and self.path.startswith("/v1/"):
                 self._respond(303, {"Location": "/login"})
             elif proxy.error_page and self.path.startswith("/v1/"):
-                self._respond(502, {"Content-Type": "text/html"}, proxy.error_page.encode())
+                kind = "text/html" if "<" in proxy.error_page else "text/plain"
+                self._respond(proxy.error_status, {"Content-Type": kind}, proxy.error_page.encode())
             elif self.path.startswith("/renew?"):
                 back = unquote(self.path.removeprefix("/renew?"))
                 self._respond(303, {"Set-Cookie": f"{proxy.cookie}; Path=/", "Location": back})
