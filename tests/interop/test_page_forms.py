@@ -9,7 +9,17 @@ from cryptography.hazmat.primitives.asymmetric.ec import SECP256R1, generate_pri
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from tests.interop.processes import wait_until
-from tests.interop.web_ui import agent, browser, open_tab, proxy, secondary
+from tests.interop.web_ui import (
+    ROOT,
+    agent,
+    browser,
+    enter,
+    field,
+    open_tab,
+    proxy,
+    reload,
+    secondary,
+)
 
 __all__ = ["agent", "browser", "open_tab", "proxy", "secondary"]
 
@@ -73,14 +83,6 @@ def change(agent, record, **fields):
     return agent.get(record.api_path)
 
 
-def enter(page, label, text):
-    page.run(
-        f"""[...document.querySelectorAll("form label")]
-            .find((one) => one.firstChild.data === {json.dumps(label)}).control.select()"""
-    )
-    page.type(text)
-
-
 def save_description(page, text):
     enter(page, "Description", text)
     page.click("Save")
@@ -93,11 +95,6 @@ def wait_until_saved(page):
 
 def wait_for_question(page, fields):
     page.wait_for(f"Changed since you began to edit: {fields}.", selector="dialog")
-
-
-def reload(page):
-    page.run("document.querySelector('main').replaceChildren(); location.reload()")
-    page.wait_for("Not saved yet")
 
 
 @pytest.mark.parametrize("kind", ACL_KINDS)
@@ -134,7 +131,7 @@ def test_draft_remembers_its_base_and_holds_no_secret(agent, open_tab):
     page = open_tab(f"dc1/{record.ui_path}", "Description")
     enter(page, "Description", "mine")
     secret = change(agent, record, Policies=[])["SecretID"]
-    reload(page)
+    reload(page, "Not saved yet")
     page.click("Save")
     wait_for_question(page, "Policies")
     assert secret not in page.run("JSON.stringify(sessionStorage)")
@@ -146,7 +143,7 @@ def test_draft_of_an_earlier_release_is_saved_without_a_base(agent, open_tab):
     enter(page, "Description", "mine")
     page.run("""const key = Object.keys(sessionStorage).find((one) => one.startsWith("draft:"));
         sessionStorage[key] = JSON.stringify({ record: JSON.parse(sessionStorage[key]).record })""")
-    reload(page)
+    reload(page, "Not saved yet")
     page.click("Save")
     wait_until_saved(page)
     assert agent.get(record.api_path)["Description"] == "mine"
@@ -221,7 +218,7 @@ def test_query_form_asks_before_it_overwrites_a_change(agent, open_tab):
     page = open_tab(f"dc1/{record.ui_path}", "DNS TTL")
     enter(page, "DNS TTL", "10s")
     theirs = change(agent, record, Service={"Service": "shop"})
-    reload(page)
+    reload(page, "Not saved yet")
     page.click("Save")
     wait_for_question(page, "Service.Service")
     assert agent.get(record.api_path) == theirs
@@ -229,6 +226,90 @@ def test_query_form_asks_before_it_overwrites_a_change(agent, open_tab):
     page.wait_for("New query")
     (saved,) = agent.get(record.api_path)
     assert (saved["Service"]["Service"], saved["DNS"]["TTL"]) == ("web", "10s")
+
+
+def race(page, agent, record, **fields):
+    """Press Save, and change the record between the form's read and its write."""
+    page.run("""const ask = window.fetch;
+        window.fetch = async (url, options) => {
+            const isFirstWrite = options.method === "PUT" && !window.resume;
+            if (isFirstWrite) await new Promise((go) => (window.resume = go));
+            return ask(url, options);
+        }""")
+    page.click("Save")
+    wait_until(lambda: page.run("Boolean(window.resume)"), what="the write is held")
+    theirs = change(agent, record, **fields)
+    page.run("resume()")
+    return theirs
+
+
+@pytest.mark.parametrize("kind", ["token", "binding-rule"])
+def test_change_just_before_the_write_raises_the_question(agent, open_tab, kind):
+    record = create(agent, kind)
+    page = open_tab(f"dc1/{record.ui_path}", "Description")
+    enter(page, "Description", "mine")
+    theirs = race(page, agent, record, **CHANGES[kind])
+    wait_for_question(page, *CHANGES[kind])
+    assert agent.get(record.api_path) == theirs
+
+
+def test_change_of_a_query_token_just_before_the_write_is_kept(agent, open_tab):
+    secret = agent.get(create(agent, "token").api_path)["SecretID"]
+    record = create_query(agent)
+    page = open_tab(f"dc1/{record.ui_path}", "DNS TTL")
+    enter(page, "DNS TTL", "10s")
+    race(page, agent, record, Token=secret)
+    page.wait_for("New query")
+    (saved,) = agent.get(record.api_path)
+    assert (saved["Token"], saved["DNS"]["TTL"]) == (secret, "10s")
+
+
+def test_change_that_is_not_replicated_yet_raises_the_question(agent, secondary, open_tab):
+    record = create(agent, "policy")
+    wait_until(lambda: secondary.get(record.api_path), what="the record is replicated")
+    page = open_tab(f"dc2/{record.ui_path}", "Description", via=secondary)
+    secondary.put("agent/token/replication", Token=str(uuid4()))
+    try:
+        # The change ends the blocking query that still has the valid token.
+        create(agent, "policy")
+        wait_until(lambda: secondary.get("acl/replication")["LastErrorMessage"], what="it fails")
+        theirs = change(agent, record, **CHANGES["policy"])
+        save_description(page, "mine")
+        wait_for_question(page, "fields that have not been replicated here yet")
+        assert agent.get(record.api_path) == theirs
+        page.click("Overwrite", "dialog button")
+        wait_until_saved(page)
+        assert agent.get(record.api_path)["Description"] == "mine"
+        assert "out of date" not in page.text()
+    finally:
+        secondary.put("agent/token/replication", Token=ROOT)
+        latest = create(agent, "policy")
+        wait_until(lambda: secondary.get(latest.api_path), what="replication resumes")
+
+
+def test_form_says_that_its_record_has_changed_and_keeps_the_edit(agent, open_tab):
+    record = create(agent, "role")
+    page = open_tab(f"dc1/{record.ui_path}", "Description")
+    enter(page, "Description", "mine")
+    change(agent, record, Description="theirs")
+    page.wait_for("This form is out of date. The stored version has changed: Description.")
+    agent.raw(record.api_path, method="DELETE")
+    page.wait_for("This record has been deleted")
+    page.type(" too")
+    reload(page, "This record has been deleted")
+    assert page.run(f"{field('Description')}.value") == "mine too"
+
+
+def test_new_auth_method_does_not_replace_one(agent, open_tab):
+    record = create(agent, "auth-method")
+    stored = agent.get(record.api_path)
+    page = open_tab("dc1/acls/auth-methods/create", "Description")
+    enter(page, "Name", stored["Name"].upper())
+    page.run("document.querySelector('textarea').select()")
+    page.paste(json.dumps(stored["Config"]))
+    page.click("Save")
+    page.wait_for(f"The auth method {stored['Name']} already exists")
+    assert agent.get(record.api_path) == stored
 
 
 def test_query_keeps_its_stored_token_and_its_draft_holds_none(agent, open_tab):

@@ -139,7 +139,8 @@ def test_other_write_appears_in_a_clean_editor_and_conflicts_with_an_edit(edit):
     editor.page.press("y")
     editor.write(b"again")
     editor.page.wait_for(CONFLICT)
-    assert editor.text() == "theirsy"
+    editor.page.press("z")  # The editor still has the focus.
+    assert editor.text() == "theirsyz"
 
 
 def test_undoing_a_discard_conflicts_with_a_write_in_between(edit):

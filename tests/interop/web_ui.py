@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import urllib.request
+from uuid import uuid4
 
 import pytest
 
@@ -83,6 +84,11 @@ class Server(Svcmesh):
         headers = {"X-Consul-Token": ROOT}
         return fetch(urllib.request.Request(f"{self.url}/v1/{path}", body, headers, method=method))
 
+    def token_with(self, rules):
+        """Create a token that has only these rules, and return it."""
+        policy = self.put("acl/policy", Name=f"p{uuid4().hex}", Rules=rules)
+        return self.put("acl/token", Policies=[{"ID": policy["ID"]}])
+
     @contextlib.contextmanager
     def frozen(self):
         """Suspend the process. Its connections stay open, and new ones are accepted."""
@@ -135,7 +141,8 @@ def open_tab(browser, agent, proxy):
     pages = []
 
     def open_tab(path, *texts, via=agent, token=ROOT):
-        log_in = f"sessionStorage.token = {json.dumps(token)};"
+        # The tab's name outlasts its documents, so only the first one logs in.
+        log_in = f"window.name ||= (sessionStorage.token = {json.dumps(token)}, 'opened');"
         page = browser.open(f"{via.url}/ui/{path}", log_in + ADJUSTABLE_CLOCK)
         page.may_fail.append("/v1/")
         pages.append(page)
@@ -148,6 +155,47 @@ def open_tab(browser, agent, proxy):
     for page in pages:
         page.close()
     assert [error for page in pages for error in page.errors] == []
+
+
+def visit(page, path, *texts):
+    """Go to another page of the UI as a link does, and wait until it contains `texts`."""
+    page.run(
+        f"""document.querySelector("main").setAttribute("aria-busy", "true");
+        history.pushState(null, "", {json.dumps(f"/ui/{path}")});
+        dispatchEvent(new Event("popstate"))"""
+    )
+    wait_until(lambda: page.text('main[aria-busy="false"] h1'), what=f"{path} is loaded")
+    return page.wait_for(*texts) if texts else page.text()
+
+
+def refresh(page):
+    """Make the page repeat its requests, as it does when the user returns to its tab."""
+    page.set_hidden(True)
+    page.set_hidden(False)
+
+
+def reload(page, *texts):
+    page.run("window.isReplaced = true; location.reload()")
+    wait_until(lambda: page.read("!window.isReplaced"), what="the page is reloaded")
+    return page.wait_for(*texts)
+
+
+def field(label):
+    """Return a JavaScript expression for the form field with this label."""
+    return f"""[...document.querySelectorAll("form label, .form label")]
+        .find((one) => one.firstChild.data === {json.dumps(label)}).control"""
+
+
+def enter(page, label, text):
+    """Replace the content of the field with this label, key by key."""
+    page.run(f"{field(label)}.select()")
+    page.type(text)
+
+
+def readable(page):
+    """Return the page's visible text and the content of its fields."""
+    fields = "[...document.querySelectorAll('input, textarea')].map((one) => one.value)"
+    return page.read(f"[document.title, document.body?.innerText, ...{fields}].join()")
 
 
 def advance_clock(page, seconds):

@@ -2,8 +2,8 @@
 // this tab's token and the agent's tokens.
 
 import { get, inquire, path, put, token } from "./api.js";
-import { act } from "./actions.js";
-import { displayName as tokenName, entry } from "./login.js";
+import { act, notify } from "./actions.js";
+import { displayName as tokenName, entry, useToken } from "./login.js";
 import { h } from "./dom.js";
 import { byText, chooser, headings, list } from "./list.js";
 import { failure, heading, since, tools } from "./parts.js";
@@ -59,6 +59,8 @@ export function view(context, { all }) {
   const { dc, query } = context;
   const [plural, single] = KINDS[kind(context)];
   const found = choose(all, query);
+  // A result must not outlast the ACLs that it was based on.
+  const verdicts = test.all === all && !context.isOld ? test.verdicts : null;
   return [
     heading("Access", {
       actions: h(
@@ -69,7 +71,7 @@ export function view(context, { all }) {
     }),
     tabs(context),
     kind(context) === "tokens"
-      ? [entry(context), tabTokenForm(), agentTokenForm(context), permissionTester(context, found)]
+      ? [entry(context), tabTokenForm(context), agentTokenForm(context), permissionTester(context, all, found)]
       : null,
     tools(context, ORDERS, found.length, all.length, displayName(single), plural.toLowerCase()),
     found.length ? headings(["Name", "", ...(single === "token" ? ["Expiry", "Grants"] : ["", "Details"])]) : null,
@@ -77,9 +79,13 @@ export function view(context, { all }) {
       key: idOf(one),
       href: to(dc, "acls", [kind(context), idOf(one)]),
       cells: [
-        verdicts.get(one.AccessorID) ?? h("span.about"),
+        verdicts?.get(one.AccessorID) ?? h("span.about"),
         h("strong", nameOf(one)),
-        h("span.wide", one.ExpirationTime ? ["expires ", since(one.ExpirationTime)] : null),
+        h(
+          "span.wide",
+          one.ExpirationTime ? ["expires ", since(one.ExpirationTime)] : null,
+          one.Datacenters?.length ? `only in ${one.Datacenters.join(", ")}` : null,
+        ),
         h("span.more", [...links(one), ...identities(one)].join(", ") || (one.Name && one.Description)),
       ],
     })),
@@ -87,13 +93,14 @@ export function view(context, { all }) {
 }
 
 /** Render a failed request, which usually means that the token lacks permission. */
-export function errorView(context, error, consequences) {
+export function errorView(context, error, consequences, hasData) {
+  if (hasData) return null;
   return [
     heading("Access"),
     tabs(context),
     failure(error, ...consequences),
     entry(context),
-    tabTokenForm(),
+    tabTokenForm(context),
     !token.get() && bootstrapPrompt(context),
   ];
 }
@@ -157,15 +164,18 @@ function agentTokenForm({ about }) {
 }
 
 /** Render the form that sets the token that this tab sends. */
-function tabTokenForm() {
+function tabTokenForm({ about }) {
   return h(
     "form",
     {
       class: "line",
       onsubmit: (event) => {
         event.preventDefault();
-        token.set(new FormData(event.target).get("secret").trim());
-        location.reload();
+        try {
+          useToken(about, new FormData(event.target).get("secret"));
+        } catch (error) {
+          notify(error.message);
+        }
       },
     },
     h(
@@ -180,7 +190,7 @@ function tabTokenForm() {
       }),
     ),
     h("button", "Use"),
-    h("span.about", "It is stored only until this tab is closed."),
+    h("span.about", "It is stored until you log out or close this tab."),
   );
 }
 
@@ -232,26 +242,35 @@ export function permissionForm(ask) {
   );
 }
 
-/** The result of the last permission test, by accessor ID. */
-const verdicts = new Map();
+/** Describe a permission, such as `write service "web"`. */
+export const questionOf = ({ Access: access, Resource: resource, Segment: name }) =>
+  `${access} ${resource}${name && ` "${name}"`}`;
 
-function permissionTester({ params, redraw }, tokens) {
-  return h(
-    "details",
-    h("summary", "Test permissions"),
-    permissionForm(async (asked) => {
-      verdicts.clear();
-      for (const one of tokens) {
-        let verdict;
-        try {
-          const { SecretID: secret } = (await get(path`/v1/acl/token/${one.AccessorID}`, params)).value;
-          verdict = h("span.about", (await isAllowed({ params }, secret, asked)) ? "✓ Allowed" : "✕ Denied");
-        } catch (error) {
-          verdict = h("span.about", { title: error.message }, "Unknown");
-        }
-        verdicts.set(one.AccessorID, verdict);
-        redraw();
+/** The last permission test: its question, its results by accessor ID, and the list that it was made for. */
+let test = {};
+
+function permissionTester({ params, redraw, visit }, all, tokens) {
+  const run = async (asked) => {
+    const mine = (test = { asked, all, visit, verdicts: new Map() });
+    for (const one of tokens) {
+      let verdict;
+      try {
+        const { SecretID: secret } = (await get(path`/v1/acl/token/${one.AccessorID}`, params)).value;
+        verdict = h("span.about", (await isAllowed({ params }, secret, asked)) ? "✓ Allowed" : "✕ Denied");
+      } catch (error) {
+        verdict = h("span.about", { title: error.message }, "Unknown");
       }
-    }),
-  );
+      if (test !== mine || visit.aborted) return;
+      mine.verdicts.set(one.AccessorID, verdict);
+      redraw();
+    }
+  };
+  const status = () =>
+    test.all === all
+      ? `The list shows which tokens can ${questionOf(test.asked)}.`
+      : "The ACLs may have changed since the test. Run it again.";
+  return [
+    h("details", h("summary", "Test permissions"), permissionForm(run)),
+    h("p.about", { role: "status" }, test.visit === visit && status()),
+  ];
 }

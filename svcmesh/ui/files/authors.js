@@ -5,29 +5,31 @@ import { displayName } from "./login.js";
 import { at } from "./parts.js";
 
 const ANONYMOUS = "00000000-0000-0000-0000-000000000002";
-/** Token names by accessor ID; null until first needed. */
-let names = null;
+/** After this long, the names are read again, because they or the permission to read them can change. */
+const FRESH_MS = 60000;
+/** Token names by accessor ID. */
+let names = new Map();
+let loadedAt = -Infinity;
 
 async function load({ params, redraw }) {
-  names = new Map();
+  loadedAt = performance.now();
   try {
     // Check the permission first, because a denied request would be recorded against the token.
     const permission = { Resource: "acl", Access: "read" };
     const [answer] = await inquire("/v1/internal/acl/authorize", {}, [permission]);
-    if (!answer.Allow) return;
-    const { value } = await get("/v1/acl/tokens", params);
-    names = new Map(value.map((one) => [one.AccessorID, displayName(one)]));
-    redraw();
+    const tokens = answer.Allow ? (await get("/v1/acl/tokens", params)).value : [];
+    names = new Map(tokens.map((one) => [one.AccessorID, displayName(one)]));
   } catch {
-    // Fall back to accessor IDs.
+    names = new Map(); // Fall back to accessor IDs.
   }
+  redraw();
 }
 
 /** Return a label such as "by CI deploys", or null if the token is unknown. */
 export function author(context, accessor) {
   if (!accessor) return null;
   if (accessor === ANONYMOUS) return "without a token";
-  if (!names) load(context);
+  if (performance.now() - loadedAt > FRESH_MS) load(context);
   return `by ${names.get(accessor) || `token ${accessor.slice(0, 8)}`}`;
 }
 

@@ -4,7 +4,7 @@ import { get, overviewSource } from "./api.js";
 import { serversOf, sign } from "./chooser.js";
 import { h } from "./dom.js";
 import { byText, chooser, memoize } from "./list.js";
-import { at, count, heading, mark, tools } from "./parts.js";
+import { at, count, heading, mark, noneReadable, tools } from "./parts.js";
 import { failover } from "./queries.js";
 import { show, to } from "./router.js";
 
@@ -16,9 +16,9 @@ export const title = (_, values) =>
 export function sources() {
   return {
     datacenters: { at: "/v1/agent/datacenters" },
-    services: { at: "/v1/catalog/services", params: { global: true }, or: [] },
+    services: { at: "/v1/catalog/services", params: { global: true }, or: null },
     versions: { load: fetchVersions, everyMs: REFRESH_MS },
-    planned: { load: fetchPlanned, everyMs: REFRESH_MS },
+    overviews: { load: fetchOverviews, everyMs: REFRESH_MS },
     overview: { ...overviewSource({}), or: null },
     queries: { at: "/v1/query", wait: true, or: [] },
   };
@@ -55,19 +55,21 @@ function plannedOf({ Problems: problems }) {
 }
 
 const fetchVersions = (signal) => fetchFromAll({ at: "/v1/catalog/details" }, versionsOf, signal);
-const fetchPlanned = (signal) => fetchFromAll(overviewSource({}), plannedOf, signal);
+const fetchOverviews = (signal) =>
+  fetchFromAll(overviewSource({}), (one) => ({ planned: plannedOf(one), seesAll: one.SeesAll }), signal);
 
 const SHOWN = 200;
 
 /** One row per service, with a cell per datacenter, whether the known cells differ, and a severity rank. */
-const rows = memoize((services, datacenters, versionsByDc, plannedByDc) =>
+const rows = memoize((services, datacenters, versionsByDc, overviewsByDc) =>
   services.map(({ Service: name, Datacenters: places }) => {
     const cells = datacenters.map(({ Name: dc, Lost: isLost }) => ({
       dc,
       isLost,
       counts: places.find((one) => one.Datacenter === dc),
       version: versionsByDc.get(dc)?.get(name),
-      isPlanned: plannedByDc.get(dc)?.has(name),
+      isPlanned: overviewsByDc.get(dc)?.planned.has(name),
+      mayBeHidden: overviewsByDc.get(dc)?.seesAll === false,
       // Only the datacenter itself can confirm that it does not have the service.
       isAbsent: versionsByDc.get(dc)?.has(name) === false,
     }));
@@ -89,8 +91,8 @@ const ORDERS = {
 };
 const choose = chooser(ORDERS, (one) => one.name);
 
-function cell(name, { dc, isLost, isAbsent, isPlanned, counts, version }) {
-  if (!counts) return h("td.about", isAbsent ? "none" : "unknown");
+function cell(name, { dc, isLost, isAbsent, isPlanned, mayBeHidden, counts, version }) {
+  if (!counts) return h("td.about", isAbsent ? `none${mayBeHidden ? " visible" : ""}` : "unknown");
   const { Instances: all, Healthy: healthy } = counts;
   const text = `${healthy} of ${all}`;
   if (isLost) return h("td.about", `last known: ${text}`);
@@ -106,8 +108,8 @@ function cell(name, { dc, isLost, isAbsent, isPlanned, counts, version }) {
   );
 }
 
-export function view(context, { datacenters, services, versions, planned, overview, queries }) {
-  const { dc, query, redraw } = context;
+export function view(context, { datacenters, services, versions, overviews, overview, queries }) {
+  const { about, dc, query, redraw } = context;
   const names = datacenters.map((one) => one.Name);
   const failing = queries.filter(failover);
   if (names.length < 2) {
@@ -121,7 +123,7 @@ export function view(context, { datacenters, services, versions, planned, overvi
       ),
     ];
   }
-  const all = rows(services, datacenters, versions, planned);
+  const all = services ? rows(services, datacenters, versions, overviews) : [];
   const differing = all.filter((one) => one.isDifferent);
   const isAll = Boolean(query.all) || !differing.length;
   const found = choose(isAll ? all : differing, query);
@@ -159,6 +161,7 @@ export function view(context, { datacenters, services, versions, planned, overvi
         ),
       ),
     ),
+    !services && h("p.note", "The services of the datacenters are not available."),
     h("div.chips", chip(`Only differences ${differing.length}`, ""), chip(`All ${all.length}`, "yes")),
     tools(context, { "": ["difference"] }, found.length, all.length, "service"),
     h(
@@ -189,7 +192,7 @@ export function view(context, { datacenters, services, versions, planned, overvi
     found.length > SHOWN
       ? h("p.about", `and ${count(found.length - SHOWN, "service")} more: filter them by name`)
       : null,
-    h("h2", "Failover"),
+    h("h2", `Failover from ${about.dc}`),
     failing.length
       ? h(
           "ul.rows",
@@ -199,7 +202,7 @@ export function view(context, { datacenters, services, versions, planned, overvi
               { key: one.ID },
               h(
                 "a",
-                { href: to(dc, "queries", [one.ID]) },
+                { href: to(about.dc, "queries", [one.ID]) },
                 h("span.about", "Query"),
                 h("strong", one.Name || one.ID),
                 h("span.wide", one.Service.Service),
@@ -208,6 +211,6 @@ export function view(context, { datacenters, services, versions, planned, overvi
             ),
           ),
         )
-      : h("p.about", "No prepared query fails over to another datacenter."),
+      : h("p.about", noneReadable(context, "There is no prepared query with a failover")),
   ];
 }

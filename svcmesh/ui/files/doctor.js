@@ -3,11 +3,12 @@
 import { get } from "./api.js";
 import { open } from "./actions.js";
 import { h } from "./dom.js";
-import { adviceLines, count, failure } from "./parts.js";
+import { adviceLines, count, failure, noneReadable } from "./parts.js";
+import { describeCause } from "./verdicts.js";
 
 const SAME_ROWS_MAX = 5;
 
-export function examine() {
+export function examine(context) {
   let found = null;
   open("Diagnostics", ({ close, redraw, lastError }) => {
     const start = async () => {
@@ -27,7 +28,7 @@ export function examine() {
       { method: "dialog", created: start },
       h("h2", "Diagnostics from this agent"),
       found
-        ? report(found)
+        ? report(context, found)
         : lastError
           ? failure(lastError)
           : h("p.about", { role: "status" }, "Testing the members. This takes up to 10 seconds."),
@@ -36,7 +37,7 @@ export function examine() {
   });
 }
 
-function report({ doctor, consistency }) {
+function report(context, { doctor, consistency }) {
   const unhealthy = doctor.Members.filter((one) => one.Tested && one.Problems.length);
   const untested = doctor.Members.filter((one) => !one.Tested);
   const failed = untested.filter((one) => one.Failed).length;
@@ -45,10 +46,10 @@ function report({ doctor, consistency }) {
     h("h3", "Problems"),
     doctor.Problems.length
       ? h(
-          "ul",
-          doctor.Problems.map((text, place) => problem(text, doctor.Details[place].Advice)),
+          "ul.findings",
+          doctor.Problems.map((text, place) => problem(text, doctor.Details[place])),
         )
-      : h("p.about", `None found by ${doctor.Node}.`),
+      : h("p.about", noneReadable(context, `None found by ${doctor.Node}`)),
     h("h3", "Network"),
     unhealthy.length
       ? h(
@@ -60,7 +61,8 @@ function report({ doctor, consistency }) {
       "p.about",
       times.length
         ? `${count(times.length, "member")} answered, the slowest after ${Math.max(...times)} ms.`
-        : "No member answered.",
+        : !doctor.HiddenMembers && "No member answered.",
+      doctor.HiddenMembers ? ` Your token cannot read ${count(doctor.HiddenMembers, "member")}.` : null,
       untested.length ? ` ${count(untested.length, "member")} not tested (${failed} failed).` : null,
     ),
     h("h3", "Catalog consistency"),
@@ -68,10 +70,22 @@ function report({ doctor, consistency }) {
   ];
 }
 
-/** Render a problem, whose `text` ends with its `advice`. The rest can quote a check, so it stays as it is. */
-function problem(text, advice) {
-  const finding = text.slice(0, text.length - advice.length);
-  return h("li", finding, advice ? h("p.advice", adviceLines(advice)) : null);
+/** Render a problem. `line` is the agent's text for it: the subject first, and the advice last. */
+function problem(line, { Text: text, Causes: causes = [], Advice: advice, ...details }) {
+  const steps = advice ? h("p.advice", adviceLines(advice)) : null;
+  if (!causes.length) return h("li", line.slice(0, line.length - advice.length), steps);
+  // The agent's text does not name the failing checks.
+  const { CauseCount: total, Clients: clients, ClientCount: clientCount } = details;
+  const more = total - causes.reduce((sum, cause) => sum + cause.Count, 0);
+  return h(
+    "li",
+    line.slice(0, line.indexOf(`${text} (`) + text.length),
+    causes.map((cause) => h("p.output", describeCause(cause))),
+    more > 0 && h("p.about", `and ${more} more`),
+    clients.length > 0 &&
+      h("p.about", `Looked up by ${count(clientCount, "client")}, such as ${clients.join(", ")}`),
+    steps,
+  );
 }
 
 /** Return [label, member] pairs. Many members with the same problem, apart from numbers, share one. */

@@ -5,16 +5,22 @@ import { get, path } from "./api.js";
 /** The verdicts of at most this many policies are fetched, each with one request. */
 const POLICIES_MAX = 20;
 
+/** Stands for policies that are not available. It is a constant, because rows are memoized. */
+export const NO_POLICIES = [];
+
 const orNothing = (fallback) => (error) => {
-  if (!error.status) throw error; // The request was aborted, or the agent does not answer.
+  // Only a denial, or a datacenter without routing policies, means that there is nothing to show.
+  if (![403, 404].includes(error.status)) throw error;
   return { value: fallback };
 };
 
 /**
  * Return a page's source for the policies of `service`, its own first. Each has `verdicts`, a map from
- * "NODE/ID" to the instance's `Target`, or the `Reason` why the policy leaves the instance out.
+ * "NODE/ID" to the instance's `Target`, or the `Reason` why the policy leaves the instance out. The value is
+ * null if the policies are not available.
  */
 export const policiesOf = ({ params }, service) => ({
+  or: null,
   async load(signal) {
     const asked = { ...params, status: true };
     const { value: all } = await get("/v1/routing", { ...asked, service }, signal).catch(orNothing([]));

@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { chooser, memoize } from "./list.js";
-import { count, emptyMessage, heading, since, tools } from "./parts.js";
+import { count, emptyMessage, heading, noneReadable, since, tools } from "./parts.js";
 import { to } from "./router.js";
 
 export const title = () => "Intentions";
@@ -34,14 +34,19 @@ export function view(context, { intentions, seen }) {
     name === "*" ? "any service" : name ? h("a", { href: to(dc, "services", [name]) }, name) : "unknown";
   const pair = (source, destination) => [link(source), " → ", link(destination)];
   const matching = new Set(chooseIntentions(intentions, query));
-  // An intention for any destination also applies to the service that the filter names.
-  const found = intentions.filter((one) => matching.has(one) || one.DestinationName === "*");
+  // An intention for any source or destination also applies to the service that the filter names.
+  const found = intentions.filter(
+    (one) => matching.has(one) || [one.SourceName, one.DestinationName].includes("*"),
+  );
   const denials = chooseDenials(denialsOf(seen), query);
-  const none = query.filter ? "None match the filter." : "None were reported in the last 7 days.";
+  const none = query.filter
+    ? "None match the filter."
+    : noneReadable(context, "None were reported in the last 7 days");
   const reason = ({ Why: why }) => {
     const intention = intentions.find((one) => one.ID === why);
     if (intention) return ["intention ", pair(intention.SourceName, intention.DestinationName)];
-    return /^[\da-f-]{36}$/.test(why) ? "an intention that was deleted" : why || "no intention allows it";
+    if (!/^[\da-f-]{36}$/.test(why)) return why || "no intention allows it";
+    return `an intention that was deleted${context.isPartial ? ", or that your token cannot read" : ""}`;
   };
   return [
     heading("Intentions"),

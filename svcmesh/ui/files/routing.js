@@ -15,6 +15,7 @@ const STEPS = {
 };
 /** Replaces the step `none` if ACLs hide instances, because DNS may well return those. */
 const NONE_VISIBLE = ["unknown", "Unknown", "No instance that your token can read is healthy."];
+const OLD = ["unknown", "Unknown", "These are the last known stages."];
 export const FILTERED = "Instances that your token cannot read are not counted, so DNS may answer differently.";
 const KINDS = { targets: "Targets", failover: "Failover", nearest: "Nearest datacenter" };
 
@@ -88,8 +89,8 @@ function stagesOf(dc, policy) {
   return stages;
 }
 
-function picture({ dc, about }, policy, isFiltered) {
-  const [status, title, explanation] = stepOf(policy, isFiltered);
+function picture({ dc, about, isOld }, policy, isFiltered) {
+  const [status, title, explanation] = isOld ? OLD : stepOf(policy, isFiltered);
   const stages = stagesOf(dc, policy);
   const active = stages.findIndex((stage) => stage.isActive);
   const options = [
