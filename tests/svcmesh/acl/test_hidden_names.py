@@ -14,7 +14,13 @@ from svcmesh.agent.mesh_replication import PollPrimaryMesh, SignIntermediate
 from svcmesh.api.common.authorization import FILTERED_HEADER
 from svcmesh.api.common.endpoints import DcForwarding
 from svcmesh.api.common.forwarded_messages import PackedRequest, PackedResponse, PrimaryRequest
-from svcmesh.dns.remote_codec import LookupLocalRoute, LookupLocalService, LookupNode, LookupService
+from svcmesh.dns.remote_codec import (
+    LookupLocalRoute,
+    LookupLocalService,
+    LookupNode,
+    LookupPort,
+    LookupService,
+)
 from svcmesh.net.rpc import Rpc, RpcError
 from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.queries.codec import ExecuteNamedQuery, ExecuteQuery, pack_query
@@ -45,6 +51,7 @@ def requests(secret: str) -> Iterator[Rpc]:
     """Yield requests about the hidden names. Add some for each new RPC between datacenters."""
     for name, tag in NAMES:
         yield LookupService(name, tag, "", 0.0)
+        yield LookupPort(name, tag, "", 0.0, port="admin")
         yield LookupLocalService(name, tag)
         yield LookupLocalRoute(name, tag, "10.0.0.9", "n2", None, False)
         yield ExecuteQuery(pack_query(query_record(service=name, tags=tag and (tag,))), 0)

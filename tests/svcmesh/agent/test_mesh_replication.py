@@ -133,7 +133,7 @@ def test_failing_renewal_is_reported_before_the_leaf_expires(life_min, age_min, 
 def test_doctor_facts_show_a_key_that_does_not_match_its_certificate() -> None:
     def facts(authority: object, is_catching_up: bool = False) -> MeshFacts:
         known = SimpleNamespace(table=SimpleNamespace(authority=authority), age_s=0.0)
-        mesh = SimpleNamespace(known=known, leaves=SimpleNamespace(all=[]))
+        mesh = SimpleNamespace(known=known, leaves=SimpleNamespace(all=[]), denial="")
         return mesh_facts(mesh, has_access_control=True, is_catching_up=is_catching_up)
 
     of_consul = imported(sample("secondary"))

@@ -32,7 +32,8 @@ def test_watches_with_commands_need_no_setting(write: Write) -> None:
     assert second.handler == ScriptHandler(("/bin/sh", "-c", "a $1"))
     assert third.handler == HttpHandler("http://127.0.0.1/", header=(("a", ("b",)),), timeout_s=5.0)
     assert config.warnings == ()
-    assert not (config.enable_script_checks or config.enable_local_script_checks)
+    assert not config.enable_script_checks
+    assert not config.enable_local_script_checks
 
 
 @pytest.mark.parametrize(("is_stale", "query"), [(True, (("stale", "true"),)), (False, ())])

@@ -25,7 +25,7 @@ def http_connection():
 
 
 def xds_connection():
-    return XdsConnection({}, new_connection_limiter(), set(), lambda _: None)
+    return XdsConnection({}, new_connection_limiter(), set(), lambda _: None, lambda: "")
 
 
 @pytest.mark.parametrize(
