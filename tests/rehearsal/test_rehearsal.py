@@ -258,7 +258,7 @@ def test_failure_of_the_quorum(site: Site) -> None:
 
 
 def test_failure_of_a_routing_policy(site: Site) -> None:
-    site.admin("svcmesh routing set -target=gren.web web")
+    site.admin("svcmesh routing set -force -target=gren.web web")
     site.assert_pages("SvcmeshServiceOutage", "Routing policy web has no answer.* gren.web")
     site.admin("svcmesh routing delete web")
     site.wait_until_quiet()

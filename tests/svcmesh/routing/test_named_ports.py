@@ -6,6 +6,7 @@ import pytest
 from dnslib import RCODE
 
 from svcmesh.catalog.records import Kind, NamedPort, ServiceRecord
+from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.dns import directory
 from svcmesh.dns.remote_codec import LookupPort
 from svcmesh.net.rpc import ErrorCode, RpcError
@@ -128,6 +129,13 @@ async def test_remote_target_of_a_policy_follows_a_change_of_its_port(world: Wor
     add_remote(world, 9008)
     await asyncio.sleep(2)
     assert await srv(world) == [9001, 9008]
+
+
+@in_world
+async def test_policy_whose_datacenter_is_unreachable_gives_servfail(world: World):
+    world.policy("web", "web.service.dc2=1")
+    world.there.disconnect(UnreachableError())
+    assert await srv(world) == "SERVFAIL"
 
 
 @in_world
