@@ -1,4 +1,4 @@
-"""Finds the checks of which a reload changes only the ID. No I/O.
+"""Finds the checks of which a reload or a registration changes only the ID. No I/O.
 
 Default IDs depend on the number and order of a service's checks, so adding one renames others.
 """
