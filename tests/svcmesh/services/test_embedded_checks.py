@@ -79,3 +79,14 @@ def test_renumbered_check_keeps_its_status(tmp_path, status, initial):
         assert published.statuses == {"service:web": HealthStatus(status)}
 
     play(tmp_path, story)
+
+
+def test_check_with_an_explicit_id_is_not_renumbered(tmp_path):
+    probe = {"TCP": "127.0.0.1:1", "Interval": "1h"}
+
+    async def story(local, published, data_dir):
+        await local.register_service(web(probe | {"CheckID": "named"}))
+        await local.register_service(web(probe))
+        assert {*published.statuses} == persisted_check_ids(data_dir) == {"named", "service:web"}
+
+    play(tmp_path, story)
