@@ -90,3 +90,17 @@ def test_check_with_an_explicit_id_is_not_renumbered(tmp_path):
         assert {*published.statuses} == persisted_check_ids(data_dir) == {"named", "service:web"}
 
     play(tmp_path, story)
+
+
+@pytest.mark.parametrize(
+    ("replaces_embedded", "kept"), [(False, {"service:web:1", "service:web:2"}), (True, set())]
+)
+def test_configured_checks_are_removed_only_on_request(tmp_path, replaces_embedded, kept):
+    probe = {"TCP": "127.0.0.1:1", "Interval": "1h"}
+
+    async def story(local, published, data_dir):
+        await local.reconfigure([web(probe, TTL)])
+        await local.register_service(web(probe), replaces_embedded=replaces_embedded)
+        assert {*published.statuses} == {"service:web"} | kept
+
+    play(tmp_path, story)
