@@ -42,8 +42,8 @@ def checks_sent(api):
         ([WEB % f"check {TTL}", BESIDE % "web"], 'two checks have the ID "up"'),
         ([WEB % f"check {TTL}", WEB % f'id = "b" check {TTL}'], 'two checks have the ID "up"'),
         ([WEB % 'check { http = "http://a" tcp = "a:1" interval = "1s" }'], "both http and tcp"),
-        ([WEB % "", BESIDE % "db"], 'check "up" belongs to no service in these files'),
-        ([WEB % "", BESIDE % ""], 'check "up" belongs to no service in these files'),
+        ([WEB % "", BESIDE % "db"], '"up" belongs to no service in these files: define "db"'),
+        ([WEB % "", BESIDE % ""], "no service in these files: set its service_id"),
     ],
 )
 def test_files_that_would_lose_a_part_are_refused(run, api, files, texts, problem):
