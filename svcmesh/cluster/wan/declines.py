@@ -1,7 +1,7 @@
 """Remembers the datacenters whose live servers all decline reads that prefer a majority.
 
-That is so while they have no leader. Each read would otherwise pay a round trip for every server,
-before the first one answers it after all (`read_order.py`).
+That is so while most of them are down, or they cannot connect to each other. Each read would
+otherwise pay a round trip for every server, before the first one answers it (`read_order.py`).
 """
 
 import asyncio
