@@ -101,6 +101,15 @@ async def test_stale_read_warns_of_the_lost_hosts_only_and_is_not_cached_for_oth
 
 
 @in_virtual_time
+async def test_stale_read_keeps_an_instance_critical_whose_own_check_had_failed():
+    agent = alone()
+    add_instance(agent, "lost", status="critical")
+    [entry] = (await get(agent, f"{WEB}?stale")).json
+    statuses = {check["CheckID"]: check["Status"] for check in entry["Checks"]}
+    assert statuses == {"serfHealth": "warning", "web": "critical"}
+
+
+@in_virtual_time
 async def test_host_that_failed_before_the_cut_and_the_servers_are_reported_as_down():
     agent = alone("consul")
     add_host(agent, "dead")
@@ -159,3 +168,19 @@ async def test_agent_lists_nothing_before_it_has_reached_a_peer(path):
 @in_virtual_time
 async def test_lookup_finds_the_own_instance_before_the_agent_has_reached_a_peer(path):
     assert len((await get(restarted(), path)).json) == 1
+
+
+@pytest.mark.parametrize("path", [WEB, "catalog/service/web"])
+@in_virtual_time
+async def test_watcher_that_has_the_short_list_already_follows_the_own_host(path):
+    agent = restarted()
+    index = (await get(agent, path)).headers["X-Consul-Index"]
+    assert (await get(agent, f"{path}?index={index}&wait=1s")).status == 200
+    add_instance(agent, NODE_ID, status="warning")
+    for given, status in (
+        (agent.view.startup_index, 500),
+        (index, 200),
+        (agent.view.index, 200),
+        (agent.view.index + 1, 500),
+    ):
+        assert (await get(agent, f"{path}?index={given}&wait=1s")).status == status
