@@ -124,6 +124,32 @@ def test_heartbeat_keeps_the_lease_until_the_instance_has_moved(cluster):
     assert status == 404
 
 
+def test_instance_does_not_move_out_of_an_operators_maintenance_mode(cluster):
+    server, asked, own = cluster.start("s1 c1 c2", **OPEN)
+    app = App(cluster, own, asked)
+    own.kill()
+    assert app.register() == 204
+    [service_id] = asked.get("agent/services")
+    asked.put(f"agent/service/maintenance/{service_id}?enable=true")
+    own.start()
+    cluster.advance(5)
+    assert (app.send("PUT"), app.register(), app.nodes()) == (200, 204, ["c1"])
+    assert server.dns("shop.service").values == []
+    asked.put(f"agent/service/maintenance/{service_id}?enable=false")
+    assert (app.send("PUT"), app.register(), app.nodes()) == (404, 204, ["c2"])
+
+
+def test_instance_moves_with_its_status_override(cluster):
+    server, asked, own = cluster.start("s1 c1 c2", **OPEN)
+    app = App(cluster, own, asked)
+    own.kill()
+    assert (app.register(), app.send("PUT", "SHOP/one/status?value=OUT_OF_SERVICE")) == (204, 200)
+    own.start()
+    cluster.advance(5)
+    assert (app.send("PUT"), app.register(), app.nodes()) == (404, 204, ["c2"])
+    assert server.dns("shop.service").values == []
+
+
 def test_firewall_before_the_own_agent_delays_only_one_write_a_minute(cluster):
     _, asked, own = cluster.start("s1 c1 c2", **OPEN)
     app = App(cluster, cluster["s1"], asked)
