@@ -68,8 +68,11 @@ def test_only_a_process_that_started_before_the_file_was_written_needs_another_r
 
 def test_own_reload_gets_the_later_changes_without_another_reload(tracker):
     assert reload(tracker, now=100) == 0
-    change(tracker, "a", now=101)
+    change(tracker, "a", now=101, is_removal=True)
+    change(tracker, "a", now=102)
     assert poll(tracker, started=100.1, now=110) == ["a"]
+    assert poll(tracker, started=100.1, now=120) == ["a"]
+    assert reload(tracker, now=130) == 0
 
 
 def test_first_reload_does_not_wait_for_a_process_that_was_running_before():
