@@ -9,10 +9,12 @@ from typing import Any
 from svcmesh.acl import catalog_permissions
 from svcmesh.acl.authorizer import (
     AccessLevel,
+    Authorizer,
     RequiredAccess,
     Resource,
 )
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.acl.withheld_tokens import TokenWithheldError, replaces_token
 from svcmesh.api.common.authorization import (
     authorizer_of,
     record_denial,
@@ -33,6 +35,9 @@ def authorize_operations(
     """Return the positions of the allowed and of the denied operations.
 
     A read that ACLs hide appears in neither list.
+
+    Raises:
+        TokenWithheldError: All operations are hidden reads, and the caller's token was withheld.
     """
     if call.identity is None:
         return list(range(len(operations))), []
@@ -49,7 +54,17 @@ def authorize_operations(
         else:
             record_denial(call, need)
             denied.append(number)
+    authorizer = authorizer_of(call)
+    are_hidden = (_is_hidden_tree(authorizer, operations[number]) for number in allowed)
+    if replaces_token(authorizer) and operations and not denied and all(are_hidden):
+        raise TokenWithheldError
     return allowed, denied
+
+
+def _is_hidden_tree(authorizer: Authorizer, operation: KvOperation | Operation) -> bool:
+    if isinstance(operation, Operation) or operation.verb != "get-tree":
+        return False
+    return not authorizer.allows_some(Resource.KEY, AccessLevel.READ, operation.key)
 
 
 def result_test(call: Call) -> Callable[[Any], bool] | None:

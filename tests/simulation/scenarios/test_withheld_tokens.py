@@ -54,6 +54,11 @@ def allow_anonymous(cluster, server, rules):
     cluster.advance(5)
 
 
+def transact(client, *reads):
+    operations = [{"KV": {"Verb": verb, "Key": key}} for verb, key in map(str.split, reads)]
+    return client.http("PUT", "txn?dc=dc2", operations)
+
+
 @pytest.mark.parametrize("reason", ["no TLS", "local token"])
 @pytest.mark.parametrize("remaining", [NODES, WEB], ids=["hidden service", "hidden nodes"])
 def test_lookup_fails_once_the_anonymous_token_may_not_read_its_result(cluster, reason, remaining):
@@ -81,13 +86,18 @@ def test_error_does_not_reveal_whether_anything_is_hidden(cluster):
     allow_anonymous(cluster, t1, 'operator = "read"')
     for path in *LISTS, "kv/none/", "health/service/none", "health/state/critical":
         assert c1.http("GET", f"{path}?recurse&dc=dc2").status == 403, path
+    for node in "t1", "none":
+        assert c1.http("GET", f"internal/ui/node/{node}?dc=dc2").status == 403, node
+    for read in "get app/a", "get none", "get-tree app/", "get-tree none/":
+        assert "not sent to this datacenter" in transact(c1, read).text, read
+    assert transact(c1, "set app/a").status == 409
     for name in "t1.node.dc2", "none.node.dc2", "none.service.dc2":
         assert c1.dns(name, "A") == SERVFAIL, name
 
 
 def test_result_that_the_anonymous_token_may_read_can_be_empty(cluster):
     c1, t1 = start(cluster, "no TLS")
-    keys = 'key_prefix "app/" { policy = "read" } key "one" { policy = "read" }'
+    keys = 'key_prefix "app/" { policy = "read" } key "one" { policy = "write" }'
     allow_anonymous(cluster, t1, f'{NODES} {WEB} service "db" {{ policy = "read" }} {keys}')
     for path in (
         "health/service/db?",
@@ -95,8 +105,13 @@ def test_result_that_the_anonymous_token_may_read_can_be_empty(cluster):
         "catalog/nodes?node-meta=a&",
     ):
         assert c1.get(f"{path}dc=dc2") == [], path
-    for path in "kv/app/none/?recurse&dc=dc2", "kv/one?dc=dc2":
+    for path in "kv/app/none/?recurse&dc=dc2", "kv/one?dc=dc2", "internal/ui/node/none?dc=dc2":
         assert c1.http("GET", path).status == 404, path
+    assert c1.http("GET", "coordinate/node/none?dc=dc2").status == 404
+    assert c1.put("kv/one?cas=5&dc=dc2", b"1") is False
+    assert transact(c1).status == transact(c1, "get-tree app/none/").status == 200
+    for reads in ("get hidden", "get app/a"), ("get-tree hidden/", "get-tree a"):
+        assert len(transact(c1, *reads).json["Results"]) == 1, reads
     assert c1.get("catalog/services?dc=dc2") == {"web": []}
     assert c1.get("catalog/node/none?dc=dc2") is None
     assert c1.dns("db.service.dc2") == c1.dns("none.node.dc2", "A") == NXDOMAIN
@@ -105,3 +120,12 @@ def test_result_that_the_anonymous_token_may_read_can_be_empty(cluster):
     t1.reload()
     cluster.advance(1)
     assert c1.get("health/service/none?dc=dc2") == c1.get("health/state/critical?dc=dc2") == []
+
+
+def test_failover_skips_a_datacenter_that_hides_the_service(cluster):
+    c1, t1 = start(cluster, "no TLS")
+    allow_anonymous(cluster, t1, NODES)
+    c1.register("backup", 81)
+    c1.put("routing/web", {"Failover": ["web.service.dc2", "backup"]})
+    cluster.advance(1)
+    assert c1.dns("web.service") == ("NOERROR", [81])
