@@ -3,14 +3,16 @@
 from contextlib import suppress
 from uuid import uuid4
 
+import dnslib
 import h2.connection
 import pytest
 
 from svcmesh.acl.records import ANONYMOUS
 from svcmesh.integrations.xds.messages import ENDPOINTS, METHOD
 from svcmesh.lib.golang.protobuf import text
-from tests.simulation.clients import NXDOMAIN, SERVFAIL
-from tests.simulation.kernel.sockets import TcpSocket
+from tests.simulation.clients import NXDOMAIN, SERVFAIL, Query
+from tests.simulation.kernel.network import Host
+from tests.simulation.kernel.sockets import TcpSocket, UdpSocket
 from tests.simulation.scenarios.test_eureka_failover import EurekaRequest
 
 pytestmark = pytest.mark.slow
@@ -90,6 +92,29 @@ class Subscription:
         return data, dict(field for event in events for field in getattr(event, "headers", ()))
 
 
+class Recursor:
+    """A DNS server that calls every address `outside.example`."""
+
+    IP = "10.1.9.1"
+    ANSWER = ("NOERROR", ["outside.example."])
+
+    def __init__(self, cluster):
+        self._cluster, self._socket = cluster, UdpSocket(host=Host("r1", "dc1", self.IP))
+        self._socket.bind(("0.0.0.0", 53))
+
+    def reverse_lookup(self, agent, address):
+        """Return the agent's answer for an address, and respond if the agent asks this server."""
+        name = ".".join(reversed(address.split("."))) + ".in-addr.arpa"
+        query = Query(agent, name, "PTR")
+        self._cluster.advance(0.1)
+        if self._socket.is_readable():
+            packet, source = self._socket.recvfrom(4096)
+            reply = dnslib.DNSRecord.parse(packet).reply()
+            reply.add_answer(*dnslib.RR.fromZone(f"{name} 60 PTR outside.example."))
+            self._socket.sendto(reply.pack(), source)
+        return query.wait()
+
+
 def test_client_refuses_http_requests_only_while_the_servers_enforce_deny(cluster):
     s1, c1 = start(cluster)
     index = c1.http(*REQUESTS[0]).index
@@ -132,6 +157,24 @@ def test_dns_shows_only_what_the_anonymous_token_may_read(cluster):
     for _ in cluster.during(3, every_s=0.05):
         assert c1.dns("own.service").values == []
     assert c1.dns("payroll.service") == ("NOERROR", [5432])
+
+
+def test_recursors_answer_all_reverse_lookups_of_a_refusing_client(cluster):
+    recursor = Recursor(cluster)
+    s1, c1, c2 = start(cluster, "s1 c1 c2")
+    c1.settings["recursors"] = [recursor.IP]
+    c1.reload()
+    cluster.advance(1)
+    own_name = ("NOERROR", ["s1.node.dc1.svcmesh."])
+    assert recursor.reverse_lookup(c1, s1.ip) == own_name
+
+    enforce(cluster, s1)
+    for address in "192.0.2.1", s1.ip:
+        assert recursor.reverse_lookup(c1, address) == recursor.ANSWER
+        assert recursor.reverse_lookup(c2, address) == SERVFAIL
+
+    enforce(cluster, s1, is_enforced=False)
+    assert recursor.reverse_lookup(c1, s1.ip) == own_name
 
 
 def test_services_of_the_client_stay_in_dns_and_accept_heartbeats(cluster):

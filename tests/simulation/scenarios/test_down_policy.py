@@ -3,6 +3,7 @@
 import pytest
 
 from tests.simulation.clients import SERVFAIL
+from tests.simulation.scenarios.test_client_without_acls import Recursor
 
 pytestmark = pytest.mark.slow
 
@@ -11,6 +12,7 @@ FOUND = ("NOERROR", [80])
 
 def start(cluster, servers, **acl):
     *servers, c1 = cluster.start(f"{servers} c1", secure=True)
+    cluster.advance(5)  # until the token replica is saved
     c1.settings["acl"] |= acl
     c1.restart()
     c1.register("web", 80, Check=None)
@@ -39,6 +41,25 @@ def test_deny_rejects_tokens_only_while_no_server_is_reachable(cluster, ttl_s):
 
     s1.start()
     cluster.wait_until(lambda: register(c1).status == 200 and c1.dns("web.service") == FOUND)
+
+
+@pytest.mark.parametrize("policy", ["deny", "extend-cache"])
+def test_recursors_answer_for_outside_addresses_during_an_outage(cluster, policy):
+    recursor = Recursor(cluster)
+    s1, c1 = start(cluster, "s1", down_policy=policy, token_ttl="1s")
+    c1.settings["recursors"] = [recursor.IP]
+    c1.reload()
+    cluster.advance(1)
+    own_name = ("NOERROR", ["c1.node.dc1.svcmesh."])
+    assert recursor.reverse_lookup(c1, c1.ip) == own_name
+
+    s1.kill()
+    cluster.advance(5)
+    assert recursor.reverse_lookup(c1, "192.0.2.1") == recursor.ANSWER
+    assert (recursor.reverse_lookup(c1, c1.ip) == own_name) is (policy != "deny")
+
+    s1.start()
+    cluster.wait_until(lambda: recursor.reverse_lookup(c1, c1.ip) == own_name)
 
 
 def test_deny_tolerates_an_outage_within_the_ttl_and_the_loss_of_one_server(cluster):
