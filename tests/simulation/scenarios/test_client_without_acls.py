@@ -19,6 +19,7 @@ pytestmark = pytest.mark.slow
 
 ROOT = str(uuid4())
 ADVICE = 'Add acl { enabled = true, default_policy = "deny" }'
+WAY_OUT = "delete the file servers-deny"
 REQUESTS = [
     ("GET", "health/service/payroll", None),
     ("GET", "catalog/services", None),
@@ -238,6 +239,11 @@ def test_last_result_outlasts_a_restart_without_servers(cluster, is_enforced):
     c1.start()
     for _ in cluster.during(30, every_s=10):
         assert refuses(c1) is is_enforced
+    assert (WAY_OUT in c1.http("GET", "agent/doctor").text) is is_enforced
+
+    s1.start()
+    cluster.wait_until(lambda: WAY_OUT not in c1.http("GET", "agent/doctor").text)
+    assert refuses(c1) is is_enforced
 
 
 @pytest.mark.parametrize("content", [b"", b"1", b'"dc', b'"dc1"', b'"elsewhere"'])
