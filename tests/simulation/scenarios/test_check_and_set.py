@@ -29,12 +29,13 @@ def test_only_the_first_of_two_writes_based_on_one_version_succeeds(cluster):
     assert save(s1, path, stored, "cart").status == 200
 
 
-def test_query_is_compared_on_the_agent_itself_without_a_leader(cluster):
+@pytest.mark.parametrize("outage_s", [0.5, 30])
+def test_query_is_compared_on_the_agent_itself_without_a_leader(cluster, outage_s):
     s1, c1 = cluster.start("s1 c1")
     path = create(s1)
     cluster.advance(1)
     s1.power_off()
-    cluster.advance(30)
+    cluster.advance(outage_s)
     (read,) = c1.get(f"{path}?cas")
     assert [save(c1, path, read, name).status for name in ("shop", "cart")] == [200, 409]
 
