@@ -29,6 +29,18 @@ def test_only_the_first_of_two_writes_based_on_one_version_succeeds(cluster):
     assert save(s1, path, stored, "cart").status == 200
 
 
+def test_only_one_of_two_simultaneous_writes_on_different_agents_succeeds(cluster):
+    s1, *clients = cluster.start("s1 c1 c2")
+    path = create(s1)
+    cluster.advance(1)
+    target = f"{path}?cas={s1.get(f'{path}?cas')[0]['Hash']}"
+    writes = [
+        client.begin("PUT", target, QUERY | {"Service": {"Service": client.name}})
+        for client in clients
+    ]
+    assert sorted(write.wait().status for write in writes) == [200, 409]
+
+
 @pytest.mark.parametrize("outage_s", [0.5, 30])
 def test_query_is_compared_on_the_agent_itself_without_a_leader(cluster, outage_s):
     s1, c1 = cluster.start("s1 c1")
