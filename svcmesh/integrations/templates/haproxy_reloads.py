@@ -88,8 +88,10 @@ class ReloadTracker:
         self._changes = {
             name: change for name, change in self._changes.items() if change.at_utc > oldest_utc
         }
-        if self._reload_needed_utc is not None and started_utc >= self._reload_needed_utc:
-            self._reload_needed_utc = None
+        if self._reload_needed_utc is not None:
+            # If the clock was set back, every new process would otherwise seem too old.
+            needed_utc = min(self._reload_needed_utc, now_utc)
+            self._reload_needed_utc = needed_utc if started_utc < needed_utc else None
         # During a takeover, both processes answer. The clock may have been set back between them.
         if started_utc in (self._started_utc, self._previous_started_utc):
             return False

@@ -75,6 +75,14 @@ def test_own_reload_gets_the_later_changes_without_another_reload(tracker):
     assert reload(tracker, now=130) == 0
 
 
+def test_clock_that_is_set_back_before_a_reload_causes_only_one_more(tracker):
+    reload(tracker, now=3700)
+    with pytest.raises(HaproxyError):
+        poll(tracker, started=101, now=102)
+    tracker.begin_reload(now=102)
+    assert poll(tracker, started=104, now=105) == []
+
+
 def test_first_reload_does_not_wait_for_a_process_that_was_running_before():
     tracker = ReloadTracker()
     tracker.note_process(10, now=100, now_utc=100)
