@@ -101,6 +101,15 @@ async def test_stale_read_warns_of_the_lost_hosts_only_and_is_not_cached_for_oth
 
 
 @in_virtual_time
+async def test_agent_that_has_a_peer_again_reports_the_lost_hosts_as_down():
+    agent = alone()
+    agent.readiness.note_peers(are_lost=False, is_leader=False, heard_at=0)
+    for path in WEB, f"{WEB}?stale":
+        assert await serf_health(agent, path) == {"lost": "critical"}
+    assert (await get(agent, ALL_CHECKS)).status == 200
+
+
+@in_virtual_time
 async def test_stale_read_keeps_an_instance_critical_whose_own_check_had_failed():
     agent = alone()
     add_instance(agent, "lost", status="critical")
