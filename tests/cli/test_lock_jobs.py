@@ -113,13 +113,15 @@ def test_children_from_before_the_exec_and_their_orphans_get_no_signal(
     agent, worker, number, tmp_path
 ):
     others = helper, orphan, daemon = worker("helper"), worker("orphan"), worker("daemon")
-    jobs = marked, unmarked = worker("marked"), worker("unmarked")
+    jobs = [worker(name) for name in ("variable", "limit", "session")]
+    no_variable, no_limit = "env -i", "prlimit --locks=unlimited:"
     before = f"""{helper.command} &
         (until [ -e {tmp_path}/go ]; do sleep 0.05; done
         {orphan.command} & CONSUL_LOCK_HELD=true setsid -f {daemon.command}) &
         exec "$@"
     """
-    script = f"""setsid -f {marked.command}; (env -i timeout 600 {unmarked.command} &)
+    script = f"""{no_limit} setsid -f {jobs[0].command}; {no_variable} setsid -f {jobs[1].command}
+        ({no_limit} {no_variable} timeout 600 {jobs[2].command} &)
         : >{tmp_path}/go; sleep 600"""
     with lock(script, prefix=("sh", "-c", before, "sh")) as command:
         for one in (*others, *jobs):
@@ -130,7 +132,7 @@ def test_children_from_before_the_exec_and_their_orphans_get_no_signal(
         for job in jobs:
             job.wait_until_gone()
         command.wait(DEADLINE_S)
-    assert [one.has_cleaned_up for one in jobs] == [True, True]
+    assert [one.has_cleaned_up for one in jobs] == [True] * 3
     assert [one.is_running and not one.has_cleaned_up for one in others] == [True] * 3
 
 
