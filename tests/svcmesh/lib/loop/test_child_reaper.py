@@ -106,3 +106,22 @@ def test_guard_stops_whole_jobs_and_nothing_else(shell, tmp_path):
             worker.wait_until_gone()
         assert [worker.has_cleaned_up for worker in (shared, *jobs)] == [True] * (1 + len(jobs))
         assert (neighbor.is_running, daemon.is_running) == (True, True)
+
+
+@pytest.mark.slow
+def test_guard_stops_the_group_of_a_job_on_a_host_without_grep_and_sed(tmp_path):
+    (tmp_path / "sleep").symlink_to(shutil.which("sleep"))
+    register = f"import os; os.defpath = {str(tmp_path)!r}{REGISTER}"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with Worker(tmp_path / "shared") as shared, Worker(tmp_path / "job") as job:
+        commands = (f"exec {shared.command}", f"{job.command}; :")
+        with subprocess.Popen(
+            [sys.executable, "-c", register, "/bin/sh", *commands], **pipes
+        ) as owner:
+            assert owner.stdout.readline() == b"guarded\n"
+            for worker in shared, job:
+                worker.wait_until_started()
+            owner.kill()
+        for worker in shared, job:
+            worker.wait_until_gone()
+        assert (shared.has_cleaned_up, job.has_cleaned_up) == (True, True)
