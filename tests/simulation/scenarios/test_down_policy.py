@@ -37,6 +37,7 @@ def test_deny_rejects_tokens_only_while_no_server_is_reachable(cluster, ttl_s):
         assert (denied.status, "acl.down_policy" in denied.text) == (403, True)
         assert c1.http("GET", "health/service/web").status == 403
         assert c1.dns("web.service") == SERVFAIL
+        cluster.wait_until(lambda: "acl.down_policy" in c1.http("GET", "agent/doctor").text)
         c1.restart()
 
     s1.start()
