@@ -157,6 +157,32 @@ async def test_questions_become_rare_but_a_new_peer_is_asked_at_once():
 
 
 @in_virtual_time
+async def test_server_that_starts_late_in_an_outage_is_asked_again_once_it_has_loaded():
+    agent = restarted()
+    Agent(agent.network, "c1", SAVED)
+    await agent.restart(120)
+    server = Agent(agent.network, "s2", LATER)
+    server.is_loading = True
+    await asyncio.sleep(3)
+    server.is_loading = False
+    await asyncio.sleep(5)
+    assert agent.writable("a") is None
+
+
+@in_virtual_time
+async def test_clients_that_join_cause_no_questions_to_the_servers():
+    agent = restarted()
+    server = Agent(agent.network, "s2", SAVED, **agent.tokens)
+    await agent.restart(120)
+    server.questions.clear()
+    for number in range(60):
+        client = Agent(agent.network, f"c{number}", SAVED, **agent.tokens)
+        await asyncio.sleep(1.1)
+        assert client.questions
+    assert len(server.questions) in (2, 3)
+
+
+@in_virtual_time
 async def test_silent_peer_delays_a_round_only_briefly_and_a_slow_one_is_heard():
     agent = restarted()
     Agent(agent.network, "s2", LATER).delay_s = 1000
