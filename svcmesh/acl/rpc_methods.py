@@ -20,6 +20,8 @@ class AuthorizedRpc(Rpc[Result], frozen=True):
     """Whether the call has an effect, so that it must not be denied after its handler has run."""
     WAITS_WHILE_LAGGING: ClassVar[bool] = False
     """Whether the token is resolved only after `AclResolver.wait_while_lagging`."""
+    RECORDS_DENIAL: ClassVar[bool] = True
+    """Whether a denial is logged, and listed as a permission that the token should be given."""
 
     def needs(self) -> Iterable[RequiredAccess]:
         """Return the ACL permissions that the request requires. The default is `acl:write`."""

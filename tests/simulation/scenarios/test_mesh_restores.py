@@ -77,6 +77,8 @@ def test_host_without_its_agent_token_follows_intentions_while_it_has_a_service_
     assert "cannot fetch intentions" not in str(client.doctor())
     server.delete(f"acl/token/{web['AccessorID']}")
     cluster.wait_until(lambda: "cannot fetch intentions" in str(client.doctor()), within_s=90)
+    # The tokens that the host tried instead must not be listed as needing node:write.
+    assert server.get("acl/denied")["Tokens"] == []
 
 
 def _agent_token(server):
