@@ -56,3 +56,17 @@ def test_lone_server_refuses_only_the_keyring_until_it_reaches_a_peer(cluster):
     assert (refused.status, "start another agent" in refused.text) == (500, True)
     c1.start()
     cluster.wait_until(lambda: s1.http("GET", "operator/keyring?local-only=true").status == 200)
+
+
+def test_server_with_a_restore_in_its_log_learns_of_a_later_revocation(cluster):
+    s1, s2, s3, _ = cluster.start("s1 s2 s3 c1", secure=True)
+    kept, deleted = create(s1, "web"), create(s1, "web")
+    s1.put("snapshot", s1.http("GET", "snapshot").body)
+    cluster.advance(5)
+    s3.kill()
+    s1.delete(f"acl/token/{deleted['AccessorID']}")
+    cluster.advance(3)
+    s1.kill()
+    s2.kill()
+    s3.start()
+    assert [register(s3, "web", one) for one in (deleted, kept, deleted)] == [500, 200, 500]

@@ -134,6 +134,25 @@ async def test_peer_without_tokens_checks_nothing(revision, is_loading):
 
 
 @in_virtual_time
+@pytest.mark.parametrize(("delay_s", "writable"), [(0.2, None), (1000, {"web"})])
+async def test_requests_wait_briefly_for_a_comparison_that_needs_the_loaded_tokens(
+    delay_s, writable
+):
+    agent = restarted()
+    peer = Agent(agent.network, "c1", LATER)
+
+    async def load():
+        await asyncio.sleep(2 * SETTLE_S)
+        agent.is_loading, peer.delay_s = False, delay_s
+        return agent
+
+    agent.is_loading, agent.latest_copy = True, load
+    await agent.restart()
+    await asyncio.wait_for(agent.check.settled.wait(), 2 * SETTLE_S + 1)
+    assert agent.writable("a") == writable
+
+
+@in_virtual_time
 async def test_no_peer_is_asked_in_an_ordinary_restart():
     agent = restarted()
     peer = Agent(agent.network, "s2", LATER)
