@@ -266,6 +266,34 @@ async def test_peer_that_discards_its_tokens_during_a_comparison_revokes_nothing
 
 
 @in_virtual_time
+async def test_tokens_are_compared_once_with_each_revision():
+    agent = restarted()
+    peer = Agent(agent.network, "s2", LATER)
+    await agent.restart(120)
+    assert sum(bool(question.tokens) for question in peer.questions) == 1
+
+
+@in_virtual_time
+async def test_peer_that_never_replies_checks_nothing():
+    agent = restarted()
+    Agent(agent.network, "s2", LATER).delay_s = 10
+    await agent.restart(60)
+    assert (agent.check.is_unchecked, agent.running.done()) == (True, False)
+
+
+@in_virtual_time
+async def test_reply_that_compares_no_token_ends_the_comparison(monkeypatch):
+    def compare_none(question, revision, _):
+        return TokenReply(question.id, revision, 0, [], {})
+
+    monkeypatch.setattr(peer_check, "reply_to", compare_none)
+    agent = restarted()
+    peer = Agent(agent.network, "s2", LATER)
+    await agent.restart(0.9)
+    assert (len(peer.questions), agent.check.is_unchecked) == (2, True)
+
+
+@in_virtual_time
 async def test_rules_that_cannot_be_decoded_refuse_the_token():
     agent = restarted()
     Agent(agent.network, "c1", LATER, a=SavedToken(hash_of("a"), b"\xc1", True))
