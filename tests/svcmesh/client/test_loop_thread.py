@@ -275,3 +275,20 @@ def test_other_callers_wait_for_a_blocked_thread_and_handlers_for_a_working_one(
         assert results == [False]
     """
     run(agent, program, patch="")
+
+
+def test_long_call_does_not_keep_the_callers_variables_alive(agent):
+    program = """
+        import weakref
+
+        def work(lock):
+            data = {"large"}
+            reference = weakref.ref(data)
+            lock.wait_lost(1.5)
+            del data
+            assert reference() is None
+
+        with client.lock("k") as lock:
+            work(lock)
+    """
+    run(agent, program, patch="")
