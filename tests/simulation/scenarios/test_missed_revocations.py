@@ -2,6 +2,8 @@
 
 import pytest
 
+from svcmesh.store.log.snapshots import SnapshotMaker
+
 pytestmark = pytest.mark.slow
 
 
@@ -70,3 +72,20 @@ def test_server_with_a_restore_in_its_log_learns_of_a_later_revocation(cluster):
     s2.kill()
     s3.start()
     assert [register(s3, "web", one) for one in (deleted, kept, deleted)] == [500, 200, 500]
+
+
+def test_dns_for_another_datacenter_does_not_wait_for_a_peer(cluster, monkeypatch):
+    *servers, t1 = cluster.start("s1 s2 s3 t1", secure=True)
+    s1 = servers[0]
+    t1.register("web", 80)
+    s1.settings["acl"]["tokens"]["dns"] = create(s1, "dns")["SecretID"]
+    with monkeypatch.context() as patch:
+        patch.setattr(SnapshotMaker, "is_due", True)
+        s1.put("kv/key", 1)
+        cluster.advance(1)
+    for server in servers:
+        server.kill()
+    s1.start()
+    started_at = cluster.now
+    assert s1.dns("web.service.dc2") == ("NOERROR", [80])
+    assert cluster.now - started_at < 1
