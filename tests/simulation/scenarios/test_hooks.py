@@ -36,6 +36,8 @@ UNUSED_COUNTS = {
     "Joiner.on_step": 1,
     # The client's calls, and the server's calls to its peers, go only to local servers.
     "KeepaliveMonitor.is_local_token": 2,
+    # Only a server records which peers are alive, and only for its LAN pool.
+    "PoolState.presence": 3,
 }
 """How many instances keep a placeholder on purpose."""
 
