@@ -19,6 +19,7 @@ def test_wan_traffic_of_a_change_grows_with_neither_the_agents_nor_the_service(c
     agents = cluster.start(" ".join(f"c{number}" for number in range(1, 13)))
     for port in range(1, 21):
         add_instance(cluster["t1"], port)
+    cluster.advance(10)  # Until the servers have connected, TLS handshakes would be counted too.
 
     def bytes_of_a_change(port, interested):
         assert all(one.dns(WEB, "A")[1] for one in interested)
