@@ -16,7 +16,7 @@ from svcmesh.cluster.wan.messages import Request
 from svcmesh.cluster.wan.read_order import ReadOrder
 from svcmesh.cluster.wan.rpc import SLOW_S
 from svcmesh.dns.remote_codec import FoundInstances, LookupService
-from svcmesh.net.rpc import RpcError
+from svcmesh.net.rpc import ErrorCode, RpcError
 from tests.svcmesh.cluster.wan.virtual_datacenters import Datacenters, now, run
 
 
@@ -94,6 +94,19 @@ def test_server_that_returns_is_preferred_to_those_that_have_declined() -> None:
         assert not declines.do_all_decline("dc2", ["x", "y", "z"])
         assert not declines.do_all_decline("dc3", ["x", "y"])
         await declines.close()
+
+    run(scenario)
+
+
+def test_rechecks_end_once_the_datacenter_is_retired() -> None:
+    async def refuse(*_, **__) -> None:
+        raise RpcError(ErrorCode.NO_PATH, "retired")
+
+    async def scenario(world: Datacenters) -> None:
+        declines = Declines(keepalive=SimpleNamespace(call=refuse))
+        declines.note(Request("dc2", "method", None, b"", False, 0.0), ["x", "y"])
+        await asyncio.sleep(1.5 * RECHECK_S)
+        assert not declines.do_all_decline("dc2", ["x", "y"])
 
     run(scenario)
 
