@@ -101,5 +101,5 @@ def test_no_token_crosses_the_wan_without_tls_and_doctor_says_so(cluster):
     t1.register("db", 1)
     t1.register("web", 2)
     cluster.advance(2)
-    assert (t1.dns("db.service"), s1.dns("db.service.dc2")) == (("NOERROR", [1]), ("NXDOMAIN", []))
+    assert (t1.dns("db.service"), s1.dns("db.service.dc2")) == (("NOERROR", [1]), ("SERVFAIL", []))
     assert s1.dns("web.service.dc2") == ("NOERROR", [2])
