@@ -40,6 +40,8 @@ class ReverseProxy(ThreadingHTTPServer):
         self.error_page = None
         """If set, API requests get this text with `error_status`. It is HTML if it has a tag."""
         self.error_status = 502
+        self.error_prefix = "/v1/"
+        """The start of the paths that get `error_page`."""
         self.loses_writes = False
         """Whether the response to a PUT request is replaced by a 504."""
 
@@ -68,7 +70,7 @@ class _Handler(BaseHTTPRequestHandler):
                 self._respond(200, {"Content-Type": "text/html"}, b"<html>Log in</html>")
             elif proxy.requires_login and self.path.startswith("/v1/"):
                 self._respond(303, {"Location": "/login"})
-            elif proxy.error_page and self.path.startswith("/v1/"):
+            elif proxy.error_page and self.path.startswith(proxy.error_prefix):
                 kind = "text/html" if "<" in proxy.error_page else "text/plain"
                 self._respond(proxy.error_status, {"Content-Type": kind}, proxy.error_page.encode())
             elif self.path.startswith("/renew?"):

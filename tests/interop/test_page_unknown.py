@@ -141,6 +141,13 @@ def test_response_of_a_proxy_is_not_taken_for_data(agent, open_tab, proxy, statu
     page.wait_for("present")
 
 
+def test_pages_work_behind_a_proxy_that_blocks_the_agent_endpoints(agent, open_tab, proxy):
+    register(agent, "shielded", "shielded")
+    proxy.error_prefix, proxy.error_status, proxy.error_page = "/v1/agent/", 403, "<html></html>"
+    page = open_tab("dc1/nodes/shielded", "192.0.2.7", "Not available", via=proxy)
+    assert "A proxy" not in visit(page, "dc1/services/shielded", "shielded.service.consul")
+
+
 def test_script_error_is_shown_as_an_error(open_tab):
     page = open_tab("dc1/kv/")
     page.run("""const ask = window.fetch;
