@@ -41,6 +41,7 @@ def log_out(page):
 def log_in(page, secret):
     page.click("Use another token")
     page.wait_for("Enter an ACL token", selector="dialog")
+    page.press("Enter")  # An empty field must not count as a log-out.
     page.type(secret)
     page.press("Enter")
 
