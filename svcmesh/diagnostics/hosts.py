@@ -184,7 +184,8 @@ def status_of(
         reason = "its agent is restarting" if AWAY_TAG in member.tags else verdict(host.name)
         return HostStatus(HostState.SUSPECTED, reason)
     if member is None and not checks:
-        return HostStatus(HostState.UNKNOWN, "has no agent and no health check")
+        readable = "" if result_filter.checks is None else " that your token can read"
+        return HostStatus(HostState.UNKNOWN, f"has no agent and no health check{readable}")
     return _status_of_checks(checks)
 
 

@@ -24,6 +24,7 @@ __all__ = ["agent", "browser", "open_tab", "proxy", "secondary"]
 pytestmark = pytest.mark.interop
 
 GOOD = re.compile("Healthy|Passing|All is well|in use|Included in DNS|checks pass")
+PING = {"Name": "ping", "Status": "passing"}
 
 
 def register(agent, node, service, *, id_=None, status="passing", output=""):
@@ -120,6 +121,13 @@ def test_each_page_notices_that_its_object_is_removed(agent, open_tab):
         page.wait_for("192.0.2.7")
 
 
+def test_node_without_a_check_of_its_own_is_not_called_passing(agent, open_tab):
+    agent.put("catalog/register", Node="bare", Address="192.0.2.7")
+    page = open_tab("dc1/nodes/bare", "No agent or check tests the node itself")
+    agent.put("catalog/register", Node="bare", Address="192.0.2.7", Check=PING)
+    page.wait_for("The node's checks pass")
+
+
 def test_old_data_gets_no_verdict(agent, open_tab, proxy):
     register(agent, "old", "old")
     page = open_tab("", via=proxy)
@@ -200,8 +208,9 @@ def test_failing_check_and_its_instance_are_named(agent, open_tab):
     page.click("Diagnose")
     page.wait_for(named, selector="dialog")
     page.click("Close")
-    register(agent, "h2", "cart", id_="cart-2", status="critical", output="exit status 1")
-    visit(page, "dc1/now", "2 instances: exit status 1 · for example, check “Queue depth” of cart-")
+    register(agent, "h2", "cart", id_="cart-2", status="critical", output="exit status 2")
+    text = visit(page, "dc1/now", "2 instances, such as cart-")
+    assert re.search(r"such as cart-(.) on h\1: exit status \1 · check “Queue depth”", text)
 
 
 def test_instances_that_fail_together_are_listed_with_their_own_outputs(agent, open_tab):

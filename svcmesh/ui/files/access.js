@@ -81,12 +81,12 @@ export function view(context, { all }) {
       cells: [
         verdicts?.get(one.AccessorID) ?? h("span.about"),
         h("strong", nameOf(one)),
+        h("span.wide", one.ExpirationTime ? ["expires ", since(one.ExpirationTime)] : null),
         h(
-          "span.wide",
-          one.ExpirationTime ? ["expires ", since(one.ExpirationTime)] : null,
-          one.Datacenters?.length ? `only in ${one.Datacenters.join(", ")}` : null,
+          "span.more",
+          one.Datacenters?.length ? `Only in ${one.Datacenters.join(", ")}. ` : null,
+          [...links(one), ...identities(one)].join(", ") || (one.Name && one.Description),
         ),
-        h("span.more", [...links(one), ...identities(one)].join(", ") || (one.Name && one.Description)),
       ],
     })),
   ];

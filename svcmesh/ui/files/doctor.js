@@ -61,7 +61,7 @@ function report(context, { doctor, consistency }) {
       "p.about",
       times.length
         ? `${count(times.length, "member")} answered, the slowest after ${Math.max(...times)} ms.`
-        : !doctor.HiddenMembers && "No member answered.",
+        : !doctor.HiddenMembers && (doctor.Members.length ? "No member answered." : "There is no other member."),
       doctor.HiddenMembers ? ` Your token cannot read ${count(doctor.HiddenMembers, "member")}.` : null,
       untested.length ? ` ${count(untested.length, "member")} not tested (${failed} failed).` : null,
     ),

@@ -199,3 +199,12 @@ async def test_token_sees_only_readable_hosts_and_services(monkeypatch):
         assert (await read(client, token="h", since=narrow["Cursor"]))["Hosts"] == {}
         # A tab whose token loses permissions must drop the hosts that it can no longer read.
         assert (await read(client, token="h", since=wide["Cursor"]))["Full"]
+
+
+async def test_external_node_is_not_said_to_lack_checks_that_the_token_may_not_read():
+    agent = agent_with_acls(Tokens({"all": "node:r:* service:r:*", "nodes": "node:r:*"}))
+    agent.change(ExternalNode("h"), NodeRecord("h", "10.0.0.1", "dc1"))
+    async with serving(agent) as client:
+        wide, narrow = await read(client, token="all"), await read(client, token="nodes")
+    assert wide["Hosts"]["h"]["Reason"] == "has no agent and no health check"
+    assert narrow["Hosts"]["h"]["Reason"].endswith("no health check that your token can read")
