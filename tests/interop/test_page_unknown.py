@@ -8,6 +8,7 @@ import pytest
 from svcmesh.client.lockkeys import SEMAPHORE_FLAGS
 from tests.interop.processes import wait_until
 from tests.interop.web_ui import (
+    advance_clock,
     agent,
     browser,
     open_tab,
@@ -197,6 +198,20 @@ def test_result_of_a_permission_test_does_not_outlast_the_acls(agent, open_tab):
     page.wait_for("read service: ✓ Allowed")
     agent.put(f"acl/token/{token['AccessorID']}", Policies=[])
     page.wait_for("read service: ✕ Denied")
+
+
+def test_result_of_a_permission_test_outlasts_blocking_queries_that_time_out(open_tab):
+    page = open_tab("dc1/kv/")
+    page.run("""const ask = window.fetch;
+        window.fetch = (url, more) => ask(url.replace("wait=15s", "wait=10ms"), more)""")
+    visit(page, "dc1/acls/tokens?filter=Master", "Test permissions")
+    page.click("Test permissions")
+    page.click("Test")
+    page.wait_for("✓ Allowed")
+    page.requests.clear()
+    wait_until(lambda: page.text() and str(page.requests).count("wait=10ms") > 1, what=page.text)
+    advance_clock(page, 10)
+    assert "✓ Allowed" in page.text()
 
 
 def test_failing_check_and_its_instance_are_named(agent, open_tab):
