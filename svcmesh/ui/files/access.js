@@ -190,7 +190,7 @@ function tabTokenForm({ about }) {
       }),
     ),
     h("button", "Use"),
-    h("span.about", "It is stored until you log out or close this tab."),
+    h("span.about", "This tab stores it until you log out."),
   );
 }
 
