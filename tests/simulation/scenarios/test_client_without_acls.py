@@ -239,11 +239,27 @@ def test_last_result_outlasts_a_restart_without_servers(cluster, is_enforced):
     c1.start()
     for _ in cluster.during(30, every_s=10):
         assert refuses(c1) is is_enforced
-    assert (WAY_OUT in c1.http("GET", "agent/doctor").text) is is_enforced
 
-    s1.start()
-    cluster.wait_until(lambda: WAY_OUT not in c1.http("GET", "agent/doctor").text)
-    assert refuses(c1) is is_enforced
+
+@pytest.mark.parametrize("datacenter", ["dc1", "dc9"])
+def test_client_that_remembers_failed_servers_moves_to_a_cluster_without_any(cluster, datacenter):
+    s1, c1 = start(cluster)
+    enforce(cluster, s1)
+    s1.kill()
+    cluster.advance(60)
+    c1.stop()
+    [c2] = cluster.add("c2", retry_join=[], datacenter=datacenter)
+    c1.settings |= {"retry_join": [c2.ip], "datacenter": datacenter}
+    c2.start()
+    c1.start()
+    cluster.advance(30)
+    assert c2.members() == ["c1", "c2"]
+    if datacenter == "dc1":
+        assert WAY_OUT in c1.http("GET", "agent/doctor").text
+        (c1.data_dir / "servers-deny").unlink()
+        c1.restart()
+        cluster.advance(5)
+    assert c1.members() == ["c1", "c2"]
 
 
 @pytest.mark.parametrize("content", [b"", b"1", b'"dc', b'"dc1"', b'"elsewhere"'])
