@@ -1,5 +1,6 @@
 """docs/operate/acl.md: "The default policy on client agents", for a client without ACLs."""
 
+import re
 from contextlib import suppress
 from uuid import uuid4
 
@@ -19,7 +20,6 @@ pytestmark = pytest.mark.slow
 
 ROOT = str(uuid4())
 ADVICE = 'Add acl { enabled = true, default_policy = "deny" }'
-WAY_OUT = "delete the file servers-deny"
 REQUESTS = [
     ("GET", "health/service/payroll", None),
     ("GET", "catalog/services", None),
@@ -243,7 +243,7 @@ def test_last_result_outlasts_a_restart_without_servers(cluster, is_enforced):
 
 @pytest.mark.parametrize("datacenter", ["dc1", "dc9"])
 def test_client_that_remembers_failed_servers_moves_to_a_cluster_without_any(cluster, datacenter):
-    s1, c1 = start(cluster)
+    s1, c1 = start(cluster, leave_on_terminate=False)
     enforce(cluster, s1)
     s1.kill()
     cluster.advance(60)
@@ -255,9 +255,11 @@ def test_client_that_remembers_failed_servers_moves_to_a_cluster_without_any(clu
     cluster.advance(30)
     assert c2.members() == ["c1", "c2"]
     if datacenter == "dc1":
-        assert WAY_OUT in c1.http("GET", "agent/doctor").text
-        (c1.data_dir / "servers-deny").unlink()
-        c1.restart()
+        error = c1.http("GET", "agent/doctor").text
+        c1.stop()
+        for name in re.search(r"delete (\S+), (\S+) and (\S+) from", error).groups():
+            (c1.data_dir / name).unlink()
+        c1.start()
         cluster.advance(5)
     assert c1.members() == ["c1", "c2"]
 
