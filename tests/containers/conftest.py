@@ -39,6 +39,16 @@ def docker(engine):
 
 
 @pytest.fixture
+def live_restore(docker):
+    docker.stop()
+    docker.start("--live-restore")
+    yield
+    docker.remove_containers()  # Otherwise, the next start would wait to stop them.
+    docker.stop()
+    docker.start()
+
+
+@pytest.fixture
 def volume(sandbox):
     """A directory that containers can mount. Root owns it, with mode 700."""
     return Path(tempfile.mkdtemp(dir=sandbox.shared))

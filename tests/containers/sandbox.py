@@ -68,14 +68,14 @@ def resolve(service, server="127.0.0.1", port=8600):
 
 
 @contextmanager
-def always_in_dns(*services):
+def always_in_dns(*services, server="127.0.0.1"):
     """Look up the services continuously during the block, and fail if any answer is empty."""
     is_done = threading.Event()
 
     def watch():
         while True:
             for service in services:
-                assert resolve(service), f"{service} has left DNS"
+                assert resolve(service, server), f"{service} has left DNS"
             if is_done.wait(0.02):
                 return
 

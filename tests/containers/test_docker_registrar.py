@@ -54,16 +54,6 @@ def test_container_that_stops_with_docker_leaves_dns_and_returns_with_it(docker)
     wait_until_web_answers()
 
 
-@pytest.fixture
-def live_restore(docker):
-    docker.stop()
-    docker.start("--live-restore")
-    yield
-    docker.remove_containers()  # Otherwise, the next start would wait to stop them.
-    docker.stop()
-    docker.start()
-
-
 @pytest.mark.usefixtures("live_restore")
 def test_container_that_survives_docker_stays_in_dns_unless_it_has_restarted(sandbox, docker):
     # While /hold exists, no probe passes, and the failures never add up to "unhealthy".
