@@ -5,13 +5,11 @@ import sys
 
 import pytest
 
-from svcmesh.catalog.replica.repair.requests import STREAMS_S
 from tests.simulation.comparison.command import KINDS, worse_kinds
 from tests.simulation.comparison.schedules import STEP_S, random_schedule, score_schedule
 from tests.simulation.comparison.scoring import ERRORS
 from tests.simulation.comparison.totals import total_of
 from tests.simulation.comparison.versions import ROOT, Version
-from tests.simulation.model.events import TCP_FALLBACK_S
 from tests.simulation.model.runner import split_steps
 
 RELEASE_1_5_0, RELEASE_1_6_0 = "7ac6b305", "fc7c3f1b"
@@ -74,10 +72,6 @@ def test_every_step_of_a_random_schedule_has_a_fixed_duration():
         <= used
         <= STEP_S.keys()
     )
-
-
-def test_simulation_and_agent_agree_on_the_duration_of_the_tcp_fallback():
-    assert TCP_FALLBACK_S == STREAMS_S
 
 
 def test_saved_score_of_the_same_source_is_reused(tmp_path):

@@ -54,11 +54,10 @@ def matrix_schedule(event, role, *, is_secure):
     and `e` is deleted while it lasts, by the affected agent or, if that is stopped, by another.
     """
     node, other, hosts = ROLES[role]
-    settle = f"settle; wait {event.warm_up_s:g}" if event.warm_up_s else "settle"
     template = f"""
         cluster {hosts} {"init" if is_secure else ""};
         write all NODE a 1; write all NODE c 2; write all NODE e 3; write all OTHER a 4;
-        {settle}; save NODE; take_image NODE;
+        settle; save NODE; take_image NODE;
         write all NODE b 5; delete all NODE c;
         {event.begin}; wait 0.3;
         write all NODE/OTHER d 6; delete all NODE/OTHER e;

@@ -198,18 +198,20 @@ class AntiEntropy:
     def _compare(self, message: Compare, phase: SyncPhase) -> Same | Buckets:
         state, total = self._state, self._state.digest.total
         if total == message.fingerprint:
-            return Same(phase)
+            return Same(phase, (), message.fingerprint)
         is_equally_synced = self._progress.is_ready and message.phase is phase
         if message.live_fingerprint is None or not is_equally_synced:
             return Buckets(tuple(state.digest.buckets), phase, peer_count=self._progress.peer_count)
         if state.live_fingerprint == message.live_fingerprint:
-            return Same(phase, state.report_failed())
+            return Same(phase, state.report_failed(), message.fingerprint)
         return Buckets(state.live_buckets, phase, is_live=True)
 
     def handle_same(self, peer: str, message: Same, *, now: float) -> None:
         """Finish the round with a peer that agrees, and fetch missing records of failed members."""
         if not self._is_in_round_with(peer, now):
             return
+        if message.fingerprint not in (None, self._rounds[peer].fingerprint):
+            return  # The peer agrees with an earlier catalog, such as that before a restart.
         self._note_match(self._rounds[peer].started_at)
         self._end_round(peer, message.phase, now=now)
         self.fetch(peer, message.failed, now=now)

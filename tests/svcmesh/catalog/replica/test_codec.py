@@ -323,7 +323,7 @@ def test_encoding_matches_earlier_releases(message: CatalogMessage, recorded: st
     envelope = Envelope("n", UUIDS.node_id, 1_700_000_000_000, message)
     payload = encode_envelope(envelope)
     # Earlier releases ignore the fields that were appended since.
-    appended = {Compare: "90c0", Same: "90", Buckets: "c200", Wants: "00", Pages: "c2"}
+    appended = {Compare: "90c0", Same: "90c0", Buckets: "c200", Wants: "00", Pages: "c2"}
     assert payload[3:].hex() == ENVELOPE + recorded + appended.get(type(message), "")
     assert decode_envelope_untrusted(payload, bytes_max=BYTES_MAX) == envelope
 
@@ -353,7 +353,7 @@ def test_compare_without_ignored_fingerprints_round_trips(fingerprint: int) -> N
 
 def test_compare_and_same_messages_are_small() -> None:
     sender = ("a-node-of-usual-length", NodeId("0f4a0e0e-1111-4222-8333-444455556666"))
-    for message in (Compare(2**64 - 1), Same()):
+    for message in (Compare(2**64 - 1), Same(fingerprint=2**64 - 1)):
         envelope = Envelope(*sender, 1_700_000_000_000, message)
         assert len(encode_envelope(envelope)) <= 72
 

@@ -82,7 +82,7 @@ def test_agents_that_know_the_same_failed_members_report_none():
     sent = record_messages(cluster)
     cluster.run(10.0)
     replies = {one.envelope.message for one in sent if isinstance(one.envelope.message, Same)}
-    assert replies == {Same()}
+    assert {reply.failed for reply in replies} == {()}
 
 
 @pytest.mark.parametrize(("later_failures", "limit_s"), [(0, 8.0), (30, 30.0)])

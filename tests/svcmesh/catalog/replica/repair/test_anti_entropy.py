@@ -170,8 +170,8 @@ def test_hashes_in_a_comparison_determine_the_reply_and_whether_a_match_is_recor
     state, phase, agent.now = agent.state, agent.sync.phase, 1.0
     hashes = {"total": state.digest.total, "live": state.live_fingerprint, "other": OTHER_HASH}
     replies = {
-        "same": Same(phase),
-        "same live members": Same(phase, (state.own.summary(NodeId("b")),)),
+        "same": Same(phase, (), hashes[fingerprint]),
+        "same live members": Same(phase, (state.own.summary(NodeId("b")),), hashes[fingerprint]),
         "all buckets": Buckets(tuple(state.digest.buckets), phase, peer_count=1),
         "live buckets": Buckets(state.live_buckets, phase, is_live=True),
     }
@@ -271,6 +271,15 @@ def test_second_reply_to_a_comparison_is_ignored(first):
     agent.start_round()
     agent.receive(first)
     assert agent.receive(agent.buckets()) == []
+
+
+def test_agreement_with_the_catalog_of_the_previous_process_does_not_end_the_first_sync():
+    agent = Agent(is_syncing=True)
+    fingerprint = agent.start_round().fingerprint
+    agent.receive(Same(fingerprint=OTHER_HASH))
+    assert not agent.sync.is_ready
+    agent.receive(Same(fingerprint=fingerprint))
+    assert agent.sync.is_ready
 
 
 def test_agreement_on_live_members_still_fetches_the_last_writes_of_failed_ones():
