@@ -20,6 +20,7 @@ from tests.gossip.machines import (
     dead,
     drop_reasons,
     name,
+    node,
     of_type,
     ping,
     sent,
@@ -120,7 +121,7 @@ class TestStalls:
 CONTACTS = {
     "datagram": lambda bench: bench.receive(Ack(SeqNo(9))),
     "TCP ack": lambda bench: bench.call(bench.swim.handle_tcp_ack, 99, Ack(SeqNo(9))),
-    "push/pull": lambda bench: bench.receive_state(),
+    "push/pull": lambda bench: bench.receive_state(node(2)),
     "push/pull reply": lambda bench: bench.fetch_state(address(2)),
 }
 

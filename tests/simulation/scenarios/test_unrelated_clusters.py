@@ -449,3 +449,18 @@ def test_import_rejects_anything_but_an_intact_journal_of_the_datacenter(cluster
     monkeypatch.setattr("svcmesh.catalog.external.set_aside.IMPORT_BYTES_MAX", 50)
     assert "too large" in s1.http("PUT", "catalog/import", journal).text
     assert ports(s1, "db") == [2]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("joins_from_client", [True, False])
+def test_refused_joins_do_not_keep_the_lost_servers_of_a_lone_client_alive(
+    cluster, joins_from_client
+):
+    (restored,) = cluster.start_unrelated("s9")
+    *servers, client = cluster.start("s1 s2 s3 c1")
+    for server in servers:
+        server.power_off()
+    source, target = (client, restored) if joins_from_client else (restored, client)
+    for _ in cluster.during(90, every_s=3):
+        source.http("PUT", f"agent/join/{target.ip}")
+    assert client.members() == ["c1", "s9"]
