@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.cli.test_routing import serve_policy
 from tests.cli.test_why import FOUND
 
 
@@ -77,3 +78,17 @@ def test_why_lists_the_instance_that_a_policy_selects_in_another_datacenter(run,
         "db on far.dc2 at 10.2.0.1:80: included in DNS",
         "  routing policy old selects it for the target db.service.dc2",
     ]
+
+
+def test_why_says_that_the_policy_of_a_service_does_not_apply_to_its_tag(run, api):
+    verdict = {
+        "Node": "n2", "Service": "web", "ServiceID": "", "Datacenter": "dc2", "Address": "10.2.0.1",
+        "Port": 80, "Answered": True, "Target": "", "Reasons": [], "ExcludedByPolicy": "",
+        "HiddenByACLs": "",
+    }  # fmt: skip
+    api.answer("/v1/agent/why/dns/web", {"Policy": "", "Step": "", "Instances": [verdict]})
+    note = "The routing policy of web does not apply to v1.web."
+    without_policy = run("why", "v1.web.service")
+    assert (without_policy.status, note in without_policy.out) == (0, False)
+    serve_policy(api, "web")
+    assert note in run("why", "v1.web.service").out
