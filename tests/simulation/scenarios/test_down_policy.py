@@ -73,3 +73,14 @@ def test_deny_tolerates_an_outage_within_the_ttl_and_the_loss_of_one_server(clus
     for _ in cluster.during(70, every_s=2):
         assert (register(c1).status, c1.dns("web.service")) == (200, FOUND)
     assert {s2.name, s3.name} <= {*c1.members()}
+
+
+def test_restarted_client_keeps_its_reverse_names_while_one_server_is_silent(cluster):
+    recursor = Recursor(cluster)
+    s1, s2, _, c1 = start(cluster, "s1 s2 s3", down_policy="deny")
+    c1.settings["recursors"] = [recursor.IP]
+    c1.stop()
+    s2.power_off()
+    c1.start()
+    cluster.advance(0.2)
+    assert recursor.reverse_lookup(c1, s1.ip) == ("NOERROR", ["s1.node.dc1.svcmesh."])
