@@ -89,3 +89,15 @@ def test_dns_for_another_datacenter_does_not_wait_for_a_peer(cluster, monkeypatc
     started_at = cluster.now
     assert s1.dns("web.service.dc2") == ("NOERROR", [80])
     assert cluster.now - started_at < 1
+
+
+def test_lone_server_does_not_wait_for_a_peer_and_then_for_a_leader(cluster):
+    s1, s2, s3 = cluster.start("s1 s2 s3", secure=True)
+    token = create(s1, "web")
+    cluster.advance(8)
+    for server in s1, s2, s3:
+        server.power_off()
+    s3.start()
+    started_at = cluster.now
+    assert register(s3, "web", token) == 200
+    assert cluster.now - started_at < 4
