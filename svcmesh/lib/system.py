@@ -162,6 +162,12 @@ def maximize_descriptor_limit() -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, MACOS_OPEN_MAX), hard))
 
 
+def set_soft_limit(kind: int, value: int) -> None:
+    """Set a resource limit of this process and its later children, unless the system forbids it."""
+    with suppress(ValueError, OSError):
+        resource.setrlimit(kind, (value, resource.getrlimit(kind)[1]))
+
+
 def has_peer_closed(sock: socket.socket) -> bool:
     """Return whether the peer has closed a connection, even with unread data. Only Linux knows."""
     if (event := getattr(select, "POLLRDHUP", None)) is None:
