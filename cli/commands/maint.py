@@ -99,7 +99,7 @@ def maint(
 def _name_remaining_services(
     client: Client, node: str | None, dc_query: list[tuple[str, str]]
 ) -> None:
-    """Name the services whose own maintenance goes on, if the token may read their checks."""
+    """Name the services that are still in maintenance, if the token may read their checks."""
     try:
         if node:
             checks = client.get(f"/v1/health/node/{path_segment(node)}", dc_query)

@@ -32,7 +32,7 @@ _Digest = Annotated[bytes, Meta(max_length=16)]
 
 
 class SavedToken(NamedTuple):
-    """What is compared of one token."""
+    """The parts of a token that two agents compare."""
 
     key: bytes
     """Known only to agents that have the token. The secret ID cannot be guessed from it."""

@@ -73,7 +73,7 @@ def find_twins(pool: Sequence[Member], other: Sequence[Member]) -> tuple[Member,
     """Return a host that runs in both pools, if `other` lists all of `pool` at other addresses.
 
     Both pools must have a live server. Behind a firewall, clients without one list a moved client
-    as alive indefinitely, and would refuse their own server for good.
+    as alive indefinitely, and would refuse their own server permanently.
     """
     live = [one for one in pool if one.status is MemberStatus.ALIVE]
     if len(live) < 2 or not (_has_live_server(live) and _has_live_server(other)):
