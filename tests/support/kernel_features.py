@@ -4,6 +4,7 @@
 stacks. The probes use none of svcmesh's code, so a bug in it cannot cause a skip.
 """
 
+import ctypes
 import errno
 import fcntl
 import os
@@ -25,6 +26,7 @@ REASON_PREFIX = "the kernel lacks "
 """`missing_programs.py` recognizes these skips by it, and makes them failures in CI."""
 
 IP_PKTINFO, IP_RECVERR = 8, 11
+SYS_PIDFD_OPEN = 434
 WAIT_MS = 1000
 
 
@@ -117,10 +119,10 @@ def runs_stat():
 
 
 def opens_a_pidfd():
-    with suppress(AttributeError):
-        os.close(os.pidfd_open(os.getpid()))
-        return True
-    return False
+    """Make the system call directly, because conda-forge's Python lacks `os.pidfd_open`."""
+    arguments = map(ctypes.c_long, (SYS_PIDFD_OPEN, os.getpid(), 0))
+    os.close(ctypes.CDLL(None).syscall(*arguments))  # Closing -1 raises OSError.
+    return True
 
 
 def has_precise_cpu_clock():

@@ -123,6 +123,7 @@ async def test_id_of_a_session_that_has_ended_gets_no_signal(monkeypatch):
 
 @pytest.mark.slow
 @needs_pidfd
+@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="this Python was built without pidfds")
 def test_exit_status_of_a_child_is_known_without_a_new_thread():
     program = """if True:
         import asyncio, threading
