@@ -1,5 +1,6 @@
 """Extends the steps with the return of old state: a missed revocation, and an older snapshot."""
 
+from tests.simulation.kernel.network import network
 from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.model import revocation
 from tests.simulation.model.records import KINDS, Storage
@@ -24,7 +25,8 @@ class RecoverySteps(ReturnSteps):
         has_peer = any(not one.is_server and one is not node for one in cluster.agents())
         has_quorum = not node.is_server or len(cluster.servers()) >= 3
         is_possible = cluster.security and node.datacenter == "dc1" and has_peer and has_quorum
-        if not is_possible or not self._is_healthy():
+        # Behind a firewall between clients, the agent may reach no peer that has the revocation.
+        if not is_possible or network.firewall or not self._is_healthy():
             return
         revocation.issue(state)
         token = state.issued_token
