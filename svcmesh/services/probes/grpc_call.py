@@ -13,6 +13,7 @@ import h2.events
 import h2.exceptions
 
 from svcmesh.catalog.records import HealthStatus
+from svcmesh.lib.golang.formats import parse_uint
 from svcmesh.lib.golang.protobuf import MessageError, fields_untrusted, text
 from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.grpc import GrpcProbe
@@ -152,7 +153,10 @@ class _Call(asyncio.Protocol):
             status = self._headers.get(":status", "")
             self._fail("Unknown", f"unexpected HTTP status code received from server: {status}")
         elif code != "0":
-            number = int(code) if code.isascii() and code.isdigit() else 2
+            try:
+                number = parse_uint(code)
+            except ValueError:
+                number = _CODES.index("Unknown")
             name = _CODES[number] if number < len(_CODES) else f"Code({number})"
             self._fail(name, self._headers.get("grpc-message", ""))
         elif not self.done.done():

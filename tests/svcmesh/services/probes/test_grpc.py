@@ -78,6 +78,7 @@ UNHEALTHY = "gRPC application didn't report service healthy"  # Consul's words
          "rpc error: code = NotFound desc = unknown service"),
         (b"", [("grpc-status", "99")], "rpc error: code = Code(99) desc = "),
         (b"", [("grpc-status", "x")], "rpc error: code = Unknown desc = "),
+        (b"", [("grpc-status", "9" * 5000)], "rpc error: code = Unknown desc = "),
         (b"", [("x", "y")], "rpc error: code = Unknown desc = unexpected HTTP status code"),
         (b"x" * 10_000, [OK], UNHEALTHY),
     ],
