@@ -11,6 +11,7 @@ from typing import Final
 
 from svcmesh.acl.authorizer import RequiredAccess
 from svcmesh.acl.denials import Denials
+from svcmesh.lib.redaction import redact_misplaced_token
 
 logger = logging.getLogger("acl")
 
@@ -75,7 +76,7 @@ class DenialLog:
         self, subject: str, operation: str, reason: str, *, dedup_key: str = ""
     ) -> None:
         self.log_summary()
-        reason = reason[:REASON_CHARS_MAX]
+        reason = redact_misplaced_token(reason[:REASON_CHARS_MAX])
         logged, dedup_key = self._logged.get(subject, set()), dedup_key or reason
         if dedup_key in logged or len(logged) >= LINES_PER_SUBJECT_MAX or self._lines >= LINES_MAX:
             self._suppressed += 1
