@@ -32,8 +32,23 @@ def agents_to_pause(members: Sequence[Member], without: Collection[str]) -> list
 def missing_hosts(members: Sequence[Member], without: Collection[str]) -> Iterator[str]:
     """Yield a message for each problem with agents other than Consul servers.
 
-    An agent blocks the cutover if it is down, not migrated, or not in coexistence mode.
+    An agent blocks the cutover if it is down, not migrated, or not in coexistence mode. A Consul
+    agent in `without` blocks it until it has failed, because the instances of a live one would be
+    copied as healthy, and nothing would check them again.
     """
+    not_failed = [
+        member.name
+        for member in members
+        if member.name in without
+        and member.status is MemberStatus.ALIVE
+        and "svcmesh" not in member.tags
+    ]
+    if not_failed:
+        yield (
+            f"{_listed(not_failed)} not listed as failed, so -without would leave unchecked "
+            "instances in DNS: if the host is off, wait until `svcmesh migrate status` shows it as "
+            "failed. Otherwise, run `svcmesh migrate host` there, and omit the flag"
+        )
     present = [
         member for member in members if member.status in PRESENT and member.name not in without
     ]

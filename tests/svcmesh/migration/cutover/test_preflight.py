@@ -35,7 +35,13 @@ def test_each_unready_host_is_reported_with_a_remedy() -> None:
         "h4 is still running Consul: run `svcmesh migrate host` there",
         "h5 is not in coexistence mode: set consul.servers there",
     ]
-    assert list(missing_hosts(POOL, ("h2", "h4", "h5"))) == []
+
+
+def test_consul_agent_can_be_left_out_only_after_it_has_failed() -> None:
+    (early,) = missing_hosts(POOL, ("h2", "h4", "h5"))
+    assert early.startswith("h4 is not listed as failed")
+    failed = member("h4", MemberStatus.FAILED, role="node")
+    assert list(missing_hosts([*POOL[:3], failed, *POOL[4:]], ("h2", "h4", "h5"))) == []
 
 
 def test_all_alive_or_failed_svcmesh_agents_must_pause() -> None:
