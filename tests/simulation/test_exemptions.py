@@ -76,6 +76,29 @@ def test_short_answers_beside_that_server_are_excused_for_only_ten_seconds(
     assert run_schedule(cluster, schedule).keys() == violations
 
 
+def restart_as(changes):
+    return f"cluster s1 c1; wait 45; power_off s1; {changes}; start s1; wait 20"
+
+
+def test_wait_for_the_former_name_of_a_renamed_and_moved_agent_is_excused(cluster):
+    assert run_schedule(cluster, restart_as("rename s1; move s1")) == {}
+    assert any("'s1' has conflicting node ID" in line for line in cluster.log.lines)
+
+
+@pytest.mark.parametrize(
+    ("changes", "waits_s"), [("rename s1", 8), ("move s1", 8), ("rename s1; move s1", 19)]
+)
+def test_other_waits_after_a_new_name_or_address_are_found(cluster, monkeypatch, changes, waits_s):
+    current_state = Readiness._current_state
+
+    def late_state(self):
+        is_slow = has_restarted() and scheduler.now < scheduler.process.started_at + waits_s
+        return State(Sync.SYNCING, self.observed.contact) if is_slow else current_state(self)
+
+    monkeypatch.setattr(Readiness, "_current_state", late_state)
+    assert "start-ends" in run_schedule(cluster, restart_as(changes))
+
+
 @pytest.mark.parametrize(
     ("server_count", "steps", "skipped_count", "violations"),
     [

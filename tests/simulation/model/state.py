@@ -117,6 +117,8 @@ class State:
         """The hosts whose agent has started, and is not known to have synced."""
         self.joined_late = set()
         """The hosts whose gossip connections were lost for a moment after a start."""
+        self.renamed_at_ip = {}
+        """The address that each host had when it got a new name, if it kept its node ID."""
         self.foreign = set()
         """The hosts that still belong to another cluster, and so have no peers in this one."""
         self.lagging = set()
