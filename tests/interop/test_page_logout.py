@@ -42,6 +42,8 @@ def log_in(page, secret):
     page.click("Use another token")
     page.wait_for("Enter an ACL token", selector="dialog")
     page.press("Enter")  # An empty field must not count as a log-out.
+    page.type(" ")
+    page.press("Enter")  # Nor must a blank one.
     page.type(secret)
     page.press("Enter")
 
