@@ -9,7 +9,7 @@ from gossip.swim import drops
 from gossip.swim.effects import OpenPushPull, OpenTcpPing, StallNoticed
 from gossip.swim.events import NodeGone, UserMessageReceived
 from gossip.swim.machine import NON_MEMBER_REPLIES_PER_S
-from gossip.types import SeqNo
+from gossip.types import Address, SeqNo
 from gossip.wire.messages import Ack, Alive, IndirectPing, Ping, UserMessage
 from tests.gossip.machines import (
     ME,
@@ -138,6 +138,18 @@ def test_any_message_ends_isolation_and_extends_suspicions_by_its_duration(
     bench.run_for(silent_s)
     CONTACTS[contact](bench)
     assert bench.delays(NodeGone, 40) == [total_s - silent_s]
+
+
+@pytest.mark.parametrize(
+    ("source", "total_s"),
+    [(address(2), 34), (Address(address(2).host, 50000), 34), (NON_MEMBER, 24)],
+)
+def test_user_message_ends_isolation_only_if_it_comes_from_a_members_host(source, total_s):
+    bench = SwimBench(5, probes=False)
+    bench.put(1, "suspect")
+    bench.run_for(10)
+    bench.receive(UserMessage(b"\x83"), source)
+    assert bench.delays(NodeGone, 40) == [total_s - 10]
 
 
 class TestUnknownAccusers:

@@ -206,6 +206,16 @@ def test_rebuilt_datacenter_that_was_refused_gets_the_name_without_a_manual_step
     cluster.wait_until(lambda: t1.dns("web.service.dc1") == SECOND, within_s=120)
 
 
+def test_refused_joins_do_not_keep_the_lost_server_of_a_lone_remote_server_alive(cluster):
+    s1, t1 = federation(cluster)
+    [s7] = cluster.start_unrelated("s7")
+    s1.power_off()
+    # Between attempts, t1 receives nothing for so long that it counts as isolated.
+    for _ in cluster.during(120, every_s=20):
+        s7.http("PUT", f"agent/join/{t1.ip}?wan=1")
+    assert t1.members(wan=True) == ["s7.dc1", "t1.dc2"]
+
+
 @pytest.mark.parametrize("was_answering", [True, False])
 def test_upgrade_does_not_change_whether_a_rival_answers(cluster, was_answering):
     s1, t1 = federation(cluster)
