@@ -114,7 +114,7 @@ def restore_and_connect(site: Site, new: Host, *, lost: list[Host], remote: Host
 
 def delete_agent_tokens(site: Site, *, lost: list[Host]) -> None:
     tokens = api(site.s1, "acl/tokens", site.token)
-    delete = quoted(PAGE, "svcmesh acl token delete -accessor-id=ID")
+    delete = quoted("cluster-operations.md", "svcmesh acl token delete -accessor-id=ID")
     for server in lost:
         (token,) = (one for one in tokens if f"Agent token of {server.name}" in one["Description"])
         site.admin(delete.replace("ID", token["AccessorID"]))
