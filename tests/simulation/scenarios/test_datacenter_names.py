@@ -210,7 +210,7 @@ def test_refused_joins_do_not_keep_the_lost_server_of_a_lone_remote_server_alive
     s1, t1 = federation(cluster)
     [s7] = cluster.start_unrelated("s7")
     s1.power_off()
-    # Between attempts, t1 receives nothing for so long that it counts as isolated.
+    # Between attempts, t1 receives no message, and concludes that it is isolated.
     for _ in cluster.during(120, every_s=20):
         s7.http("PUT", f"agent/join/{t1.ip}?wan=1")
     assert t1.members(wan=True) == ["s7.dc1", "t1.dc2"]
