@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 from urllib.parse import quote
 
-from svcmesh.api.common.authorization import confirm_token, reauthorize
+from svcmesh.api.common.authorization import confirm_token, reauthorize, reauthorize_if_changed
 from svcmesh.api.common.parameters import ReadOptions, read_options
 from svcmesh.api.common.readiness import contact_headers
 from svcmesh.api.components import Call
@@ -30,7 +30,7 @@ _MODES: Final = {"stale": ConsistencyMode.STALE, "consistent": ConsistencyMode.C
 
 
 async def read_records(call: Call, read: Callable[..., Awaitable[T]]) -> T:
-    """Call `read` with the request's blocking parameters, and reauthorize after blocking.
+    """Call `read` with the request's blocking parameters, and reauthorize after any wait.
 
     `read` may rely on the leader's lease, so a quorum confirms the leader first for `?consistent`.
 
@@ -42,8 +42,7 @@ async def read_records(call: Call, read: Callable[..., Awaitable[T]]) -> T:
     if (mode := read_mode(options)) is ConsistencyMode.CONSISTENT:
         await call.components.store.service.wait_until_current(mode)
     found = await read(index=options.index, wait_s=options.wait_s)
-    if options.index:
-        await reauthorize(call)
+    await _reauthorize(call, options)
     return found
 
 
@@ -75,8 +74,7 @@ async def query_store(call: Call, query: Query[T]) -> tuple[ReadResult[T], dict[
     result = await call.components.store.service.query(
         query, mode=mode, index=options.index, wait_s=options.wait_s
     )
-    if options.index:
-        await reauthorize(call)
+    await _reauthorize(call, options)
     # The middleware does not do this for a transaction, which it cannot tell from a write.
     await confirm_token(call)
     headers = {
@@ -88,6 +86,13 @@ async def query_store(call: Call, query: Query[T]) -> tuple[ReadResult[T], dict[
     if mode is ConsistencyMode.STALE:
         headers[SERVER_HEADER] = quote(result.server or call.components.config.node_name)
     return result, headers
+
+
+async def _reauthorize(call: Call, options: ReadOptions) -> None:
+    if options.index:
+        await reauthorize(call)
+    else:
+        await reauthorize_if_changed(call)
 
 
 def uint_param(call: Call, name: str) -> int | None:
