@@ -50,10 +50,11 @@ async def wait_until_current(call: Call) -> None:
     """Wait until this server's state is current enough for the request's consistency mode.
 
     Raises:
-        ApiError: The query parameters are invalid.
+        ApiError: The query parameters are invalid, or access is now denied.
         NoLeaderError: No leader confirms that the state is current.
     """
     await call.components.store.service.wait_until_current(read_mode(read_options(call)))
+    await reauthorize_if_changed(call)
 
 
 def leader_headers(index: int) -> dict[str, str]:
