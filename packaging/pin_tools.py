@@ -1,6 +1,6 @@
 """Pins the newest versions of the packages that `make test` installs: `make pins`.
 
-Run it with the oldest supported Python, so that the versions exist for all of them.
+Run it with the Python of `.python-version`, so that the versions exist for it.
 """
 
 import json

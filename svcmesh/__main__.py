@@ -7,7 +7,7 @@ from runpy import run_module
 if find_spec("svcmesh_cli") is None:
     sys.exit(
         "The svcmesh command is not installed for this Python. In a clone, run `make cluster` to "
-        "try it, or `pipx install .` to install it."
+        "try it, or `pipx install --python python3.14 .` to install it."
     )
 
 run_module("svcmesh_cli", run_name="__main__")

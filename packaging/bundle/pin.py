@@ -11,7 +11,7 @@ from hashlib import sha256
 from pathlib import Path
 
 PACKAGING = Path(__file__).parents[1]
-PYTHON = "3.13"
+PYTHON = (PACKAGING.parent / ".python-version").read_text().strip()
 GLIBC_MINOR = 28
 CONDA_PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 CONDA_PACKAGES = (

@@ -69,5 +69,5 @@ def test_module_in_a_clone_without_an_installation_says_how_to_install_it():
         text=True,
     )
     assert done.returncode == 1
-    assert "pipx install ." in done.stderr
+    assert "pipx install --python python3.14 ." in done.stderr
     assert "Traceback" not in done.stderr

@@ -30,13 +30,13 @@ install_wine() {
     unpack "$tools/wine" trixie amd64 wine64 libwine libz-mingw-w64 libc6 libgcc-s1 libunwind8 liblzma5 zlib1g
     for name in lib lib64; do ln -sfn "usr/$name" "$tools/wine/$name"; done
     [ -f "$tools/windows-python/python.exe" ] || micromamba create --yes --quiet --override-channels --channel conda-forge \
-        --platform win-64 --no-pyc --root-prefix "$work/conda" --prefix "$tools/windows-python" python=3.13
+        --platform win-64 --no-pyc --root-prefix "$work/conda" --prefix "$tools/windows-python" "python=$(<.python-version)"
     # The Python under Wine has no network, so fetch everything that it will install. This pip evaluates the
     # environment markers for Linux, and would miss colorama.
     rm -rf "$tools"/wheels/svcmesh-* build/lib
     pip=("$PYTHON" -m pip --quiet --disable-pip-version-check)
     "${pip[@]}" wheel --no-deps --wheel-dir "$tools/wheels" .
-    "${pip[@]}" download --only-binary :all: --platform win_amd64 --python-version 3.13 --dest "$tools/wheels" \
+    "${pip[@]}" download --only-binary :all: --platform win_amd64 --dest "$tools/wheels" \
         --constraint tests/constraints.txt "$tools"/wheels/svcmesh-*.whl colorama pip pytest
 }
 

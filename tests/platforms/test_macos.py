@@ -106,13 +106,12 @@ def test_commands_that_the_datacenters_demo_prints_work(mac, tmp_path):
         )
 
 
-@pytest.mark.parametrize("python", ["3.11", "3.14"])
 @pytest.mark.parametrize("platform", ["macosx_14_0_arm64", "macosx_14_0_x86_64", "win_amd64"])
-def test_every_dependency_has_a_release_with_a_wheel(platform, python, tmp_path):
+def test_every_dependency_has_a_release_with_a_wheel(platform, tmp_path):
     """With `--prefer-binary`, pip chooses those releases, and so needs no compiler."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     command = [sys.executable, "-m", "pip", "install", "--dry-run", f"--target={tmp_path}"]
-    command += ["--only-binary=:all:", f"--platform={platform}", f"--python-version={python}"]
+    command += ["--only-binary=:all:", f"--platform={platform}"]
     command += project["dependencies"] + project["optional-dependencies"]["template"]
     done = subprocess.run(command, env=download_environment(), capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

@@ -1,0 +1,20 @@
+"""Installs conda-forge's Python in a directory: `download_python.py VERSION DIRECTORY`.
+
+The Makefile runs this with the system's Python, if that is too old for svcmesh.
+"""
+
+import asyncio
+import sys
+
+from rattler import VirtualPackage, install, solve
+
+
+async def main(version: str, directory: str) -> None:
+    packages = await solve(
+        ["conda-forge"], [f"python={version}"], virtual_packages=VirtualPackage.detect()
+    )
+    await install(packages, directory, show_progress=False)
+
+
+if __name__ == "__main__":
+    asyncio.run(main(*sys.argv[1:]))
