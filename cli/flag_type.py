@@ -1,13 +1,13 @@
 """A single Go-style flag, and the sections in which the help lists flags."""
 
 from collections.abc import Callable
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal
 
 import click
 
 from .errors import FlagError
 
-FlagKind: TypeAlias = Literal["text", "bool", "list"]
+type FlagKind = Literal["text", "bool", "list"]
 
 COMMAND_OPTIONS: Final = "Command Options"
 HTTP_OPTIONS: Final = "HTTP API Options"

@@ -4,9 +4,9 @@ A wrong address or a proxy's error page then produces a clear error before a com
 """
 
 from itertools import islice
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
-Shape: TypeAlias = Any
+type Shape = Any
 """A schema for a JSON value.
 
 It is a type, None, `[shape]` for a list, `{str: shape}` for a map, `{"Name": shape}` for an object

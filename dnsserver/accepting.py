@@ -67,7 +67,7 @@ class Acceptor:
         for _ in range(ACCEPTS_MAX):
             try:
                 sock, _ = self.listening.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError as error:
                 self._pause_after(error)

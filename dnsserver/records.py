@@ -69,7 +69,7 @@ class Record(NamedTuple):
     def ttl_s(self) -> int:
         return int.from_bytes(self.data[4:8], "big")
 
-    def with_owner(self, owner: bytes, ttl_s: int | None) -> "Record":
+    def with_owner(self, owner: bytes, ttl_s: int | None) -> Record:
         """Return a copy with a new owner and, unless `ttl_s` is None, a new TTL."""
         data = self.data
         if ttl_s is not None:

@@ -104,7 +104,7 @@ class RecursorReply(Struct):
         flags = self.flags | self.rcode & 15
         return _HEAD.pack(flags, 1, answers, authorities, additionals + bool(opt)), opt
 
-    def truncated(self) -> "RecursorReply":
+    def truncated(self) -> RecursorReply:
         """Return a copy that has the TC flag and no records."""
         return RecursorReply(self.flags | TC, self.rcode, subnet_scope=self.subnet_scope)
 
@@ -293,7 +293,7 @@ def addresses_untrusted(packet: bytes, question: bytes) -> list[Record]:
     return found
 
 
-def _read_name(buffer: "DNSBuffer") -> bytes:
+def _read_name(buffer: DNSBuffer) -> bytes:
     labels: tuple[bytes, ...] = buffer.decode_name().label
     name = b"".join(bytes((len(label),)) + label for label in labels) + b"\0"
     # dnslib accepts reserved label lengths and names of any length.

@@ -2,9 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class EvictedError(Exception):
@@ -25,7 +22,7 @@ class Slots:
         self._replaceable: dict[asyncio.Timeout, None] = {}
         """The means to cancel each operation in the other slots, oldest first."""
 
-    async def run(self, operation: Callable[[], Awaitable[T]]) -> T:
+    async def run[T](self, operation: Callable[[], Awaitable[T]]) -> T:
         """Return the result of `operation`.
 
         Raises:

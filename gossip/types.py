@@ -33,7 +33,7 @@ class Address(NamedTuple):
         return ip_address(self.host).packed
 
     @classmethod
-    def from_packed(cls, packed: bytes, port: int) -> "Address":
+    def from_packed(cls, packed: bytes, port: int) -> Address:
         """Read a wire address; IPv4-mapped IPv6 becomes IPv4.
 
         Raises:

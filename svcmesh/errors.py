@@ -1,7 +1,6 @@
 """Exception classes shared by the `svcmesh` packages."""
 
 from collections.abc import Sequence
-from typing import TypeVar
 
 
 class SvcmeshError(Exception):
@@ -13,10 +12,7 @@ class SvcmeshError(Exception):
     """HTTP status to return with the message. 0 means an internal error."""
 
 
-E = TypeVar("E", bound=SvcmeshError)
-
-
-def limit_exceeded(bound: str, error: E) -> E:
+def limit_exceeded[E: SvcmeshError](bound: str, error: E) -> E:
     """Mark `error` as caused by exceeding the limit named `bound`, and return it."""
     error.bound = bound
     return error

@@ -220,7 +220,7 @@ class Origins:
 
 def start(
     name: str, host: str, folder: Path, options: argparse.Namespace, *more: str
-) -> "subprocess.Popen[bytes]":
+) -> subprocess.Popen[bytes]:
     command = [
         *shlex.split(options.bin), "agent", "-node", name, "-bind", host, "-client", host,
         "-data-dir", str(folder / name), *more,

@@ -42,7 +42,7 @@ class Lookup:
         question = DNSRecord.question(self.name)
         try:
             packet = question.send(viewer.address, 8600, tcp=True, timeout=TIMEOUT_S)
-        except (OSError, struct.error):  # dnslib raises the latter if the connection closes.
+        except OSError, struct.error:  # dnslib raises the latter if the connection closes.
             return ERROR
         response = DNSRecord.parse(packet)
         if not response.rr:

@@ -71,7 +71,7 @@ class Agent:
                 command, stdout=log, stderr=subprocess.STDOUT, env=environment
             )
 
-    def again(self) -> "Agent":
+    def again(self) -> Agent:
         """Start a new process with the same name, address and data directory."""
         return Agent(self.number, self._program, self._directory)
 

@@ -54,7 +54,7 @@ class Programs:
         self._pause_s, self._is_over = WRITERS / writes, threading.Event()
         self._threads = [threading.Thread(target=self._write, args=(n,)) for n in range(WRITERS)]
 
-    def __enter__(self) -> "Programs":
+    def __enter__(self) -> Programs:
         for thread in self._threads:
             thread.start()
         return self

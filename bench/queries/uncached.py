@@ -176,7 +176,7 @@ def print_routed_costs(command: str) -> None:
 def has_routing(agent: Agent) -> bool:
     try:
         return agent.http("/v1/routing") == []
-    except (HTTPError, ValueError):
+    except HTTPError, ValueError:
         return False
 
 

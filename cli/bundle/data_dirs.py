@@ -37,7 +37,7 @@ def find_data_dir(
         settings = [source.values.get("data_dir") for source in files]
         settings += [values["data_dir"]]
         settings += [source.values.get("data_dir") for source in read_fragments(values)]
-    except (CommandError, ConfigError, OSError):
+    except CommandError, ConfigError, OSError:
         return None
     if values["dev"]:
         return None

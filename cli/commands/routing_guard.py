@@ -28,7 +28,7 @@ def require_instances(client: Client, name: str, body: Json) -> None:
         empty = _empty_targets(client, policy)
         if not empty or not _has_instances(client, name):
             return
-    except (SvcmeshError, ApiError, _HiddenError):
+    except SvcmeshError, ApiError, _HiddenError:
         return
     lines = [
         f"Error: {name} has instances now, and would have none with this policy, because no "

@@ -141,6 +141,6 @@ def _get(path: str, client: Client) -> Json:
     return found
 
 
-def _send(path: str, client: Client, action: str, body: "dict[str, object] | str" = "") -> Json:
+def _send(path: str, client: Client, action: str, body: dict[str, object] | str = "") -> Json:
     with failing(f"Error {action} session"):
         return client.send("PUT", f"/v1/session/{path}", body=body)

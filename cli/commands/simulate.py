@@ -83,8 +83,8 @@ def simulate(
 
 
 def _with_overrides(
-    scenario: "Scenario", *, seeds: tuple[str, ...], members: int | None, duration: int | None
-) -> "Scenario":
+    scenario: Scenario, *, seeds: tuple[str, ...], members: int | None, duration: int | None
+) -> Scenario:
     try:
         numbers = tuple(int(seed) for seed in seeds) or scenario.seeds
     except ValueError:
@@ -121,7 +121,7 @@ def _make_directory(path: str) -> Path:
     return directory
 
 
-def _write(directory: Path, runs: "list[Run]") -> None:
+def _write(directory: Path, runs: list[Run]) -> None:
     from svcmesh.simulate.plots import render_charts
     from svcmesh.simulate.results import to_json
 
@@ -133,7 +133,7 @@ def _write(directory: Path, runs: "list[Run]") -> None:
             raise CommandError(f"-out: {error.filename}: {error.strerror}") from None
 
 
-def _report(scenario: "Scenario", summary: "RunSummary") -> None:
+def _report(scenario: Scenario, summary: RunSummary) -> None:
     echo(f"{scenario.name}: {scenario.description or 'custom scenario'}")
     size = f"{scenario.members} members, {scenario.duration_s:g} s"
     echo(f"{size}, {format_count(len(scenario.seeds), 'run')}, {summary.handled:,} events\n")

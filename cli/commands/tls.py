@@ -160,7 +160,7 @@ def _nonempty(values: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(filter(None, map(str.strip, values)))
 
 
-def _unused_paths(purpose: "Purpose", dc: str, domain: str) -> tuple[Path, Path]:
+def _unused_paths(purpose: Purpose, dc: str, domain: str) -> tuple[Path, Path]:
     number = 0
     while True:
         prefix = f"{dc}-{purpose.value}-{domain}-{number}"
@@ -170,7 +170,7 @@ def _unused_paths(purpose: "Purpose", dc: str, domain: str) -> tuple[Path, Path]
         number += 1
 
 
-def _save(pair: "CertificatePair", certificate: Path, key: Path) -> None:
+def _save(pair: CertificatePair, certificate: Path, key: Path) -> None:
     for path, content, mode in (
         (certificate, pair.certificate, CERTIFICATE_MODE),
         (key, pair.key, KEY_MODE),

@@ -70,5 +70,5 @@ if __name__ == "__main__":
         {"serve": serve, "call": call}[sys.argv[1]]()
     except KeyboardInterrupt:
         pass
-    except (IndexError, KeyError):
+    except IndexError, KeyError:
         sys.exit(__doc__)

@@ -41,7 +41,7 @@ class Removal(Struct, frozen=True, array_like=True):
     incarnation: Annotated[Incarnation, Meta(ge=0, le=U32_MAX)]
     cause: Cause
 
-    def supersedes(self, known: "Removal") -> bool:
+    def supersedes(self, known: Removal) -> bool:
         """Return whether this removal has a higher incarnation, or prunes after a forced leave.
 
         A graceful leave stays recorded as such, so that a peer that missed it reports no failure.

@@ -138,7 +138,7 @@ class Keyring:
         raise DecodeError(reasons.DECRYPT_FAILED, "no installed key can decrypt the message")
 
 
-def _cipher(key: bytes) -> "AESGCM":
+def _cipher(key: bytes) -> AESGCM:
     # Imported lazily, because a pool without encryption never needs the library.
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 

@@ -2,18 +2,16 @@
 
 from collections.abc import Callable
 from operator import call
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from msgspec import Struct
 
 from gossip.wire.body import fields_untrusted, pack, unpack_untrusted
 
-M_co = TypeVar("M_co", bound=Struct, covariant=True)
-
 _NIL_IF_EMPTY: Final = {"Filters", "Keys", "Payload"}
 
 
-class MessageSchema(Generic[M_co]):
+class MessageSchema[M_co: Struct]:
     """The encoder and decoder for one message type."""
 
     def __init__(
@@ -53,4 +51,4 @@ class MessageSchema(Generic[M_co]):
             DecodeError: The body is not a valid message of this type.
         """
         values = fields_untrusted(unpack_untrusted(body), self._names)
-        return self.kind(*map(call, self._readers, values))
+        return self.kind(*map(call, self._readers, values, strict=False))

@@ -7,7 +7,7 @@ therefore decoded field by field, with a separate limit for each collection.
 """
 
 from collections.abc import Callable
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from msgpack import Unpacker
 
@@ -19,7 +19,6 @@ from gossip.wire.body import blob, fields_untrusted, items, new_unpacker, pack, 
 from gossip.wire.fields import member_name
 from gossip.wire.messages import SerfState, UserEventEntry, UserEventSlot
 
-T = TypeVar("T")
 _NIL: Final = 0xC0
 _ltime: Final = cast("Callable[[object], LamportTime]", u64)
 _LONG_MAPS: Final = {0xDE: 2, 0xDF: 4}

@@ -165,7 +165,7 @@ class StreamDecoder:
             case _:
                 return (yield from self._push_pull(reader))
 
-    def _read_label(self) -> Generator[Progress, None, None]:
+    def _read_label(self) -> Generator[Progress]:
         """Consume the label header of an incoming stream, if any, and check the label."""
         found = b""
         source = self._source
@@ -239,7 +239,7 @@ class StreamDecoder:
             raise DecodeError(reasons.EMPTY, "decompressed message is empty")
         return _Source(is_complete=True, data=bytes(decoder.output))
 
-    def _push_pull(self, reader: "_Reader") -> Generator[Progress, None, PushPull]:
+    def _push_pull(self, reader: _Reader) -> Generator[Progress, None, PushPull]:
         header = fields_untrusted((yield from reader.unpack()), _PUSH_PULL)
         node_count, state_bytes, join = i64(header[0]), i64(header[1]), flag(header[2])
         if not 0 <= node_count <= limits.PUSH_PULL_NODES_MAX:
@@ -292,7 +292,7 @@ def _node(body: object) -> PushPullNode:
     )
 
 
-def _user_message(reader: "_Reader") -> Generator[Progress, None, UserMessage | UserRequest]:
+def _user_message(reader: _Reader) -> Generator[Progress, None, UserMessage | UserRequest]:
     header = fields_untrusted((yield from reader.unpack()), _USER_MESSAGE)
     size, wants_reply = i64(header[0]), flag(header[1])
     if not 0 <= size <= limits.USER_MESSAGE_BYTES_MAX:

@@ -7,11 +7,9 @@ Such an authorizer raises `UndecidedError`. The caller fetches the decision and 
 
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import Final, TypeVar
+from typing import Final
 
 from svcmesh.errors import SvcmeshError
-
-T = TypeVar("T")
 
 ATTEMPTS_MAX: Final = 32
 """Maximum attempts per operation. Each retry may need another undecided permission."""
@@ -34,7 +32,7 @@ class UndecidedError(Exception):
         self.decide = decide
 
 
-async def decided(begin: Callable[[], Awaitable[T] | T]) -> T:
+async def decided[T](begin: Callable[[], Awaitable[T] | T]) -> T:
     """Call `begin` and return its result, retrying after each `UndecidedError` is resolved.
 
     `begin` must check all its permissions before it has any side effect.

@@ -159,7 +159,7 @@ def load_key(text: str) -> Any:  # noqa: ANN401 -- a public key of one of severa
     for load in (load_pem_public_key, lambda pem: load_pem_x509_certificate(pem).public_key()):
         try:
             return load(data)
-        except (ValueError, UnsupportedAlgorithm):
+        except ValueError, UnsupportedAlgorithm:
             continue
     return None
 
@@ -211,7 +211,7 @@ def _verified(token: str, algorithms: Sequence[str], keys: Sequence[Any]) -> dic
             found: dict[str, Any] = jwt.decode(
                 token, key, algorithms=[*algorithms], options=unchecked
             )
-        except (jwt.InvalidSignatureError, jwt.InvalidKeyError, TypeError):
+        except jwt.InvalidSignatureError, jwt.InvalidKeyError, TypeError:
             # The JWT was signed with a different key or key type.
             continue
         except (jwt.InvalidTokenError, ValueError, RecursionError) as error:

@@ -50,7 +50,7 @@ class TokenDigest(Struct, frozen=True, array_like=True):
     rules: _Digest
 
     @classmethod
-    def of(cls, accessor: str, token: SavedToken, *, to: str) -> "TokenDigest":
+    def of(cls, accessor: str, token: SavedToken, *, to: str) -> TokenDigest:
         """Return the digest of `token` for a question to the agent named `to`."""
         proof = blake2b(to.encode(), key=token.key, digest_size=16).digest()
         return cls(accessor, proof, blake2b(token.rules, key=token.key, digest_size=8).digest())

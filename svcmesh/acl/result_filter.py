@@ -5,7 +5,7 @@ A service instance or check is visible if the token can read both its service an
 
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.denials import strict
@@ -13,8 +13,6 @@ from svcmesh.catalog.records import RoutingRecord
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
-
-T = TypeVar("T")
 
 _SAMPLE_ROWS: Final = 1000
 
@@ -92,7 +90,7 @@ class ResultFilter:
             or self.service(policy.service)
         )
 
-    def by_service(self, found: Mapping[str, T]) -> Mapping[str, T]:
+    def by_service[T](self, found: Mapping[str, T]) -> Mapping[str, T]:
         """Filter a mapping keyed by service name down to the services that the token can read."""
         if self._sees_services:
             return found

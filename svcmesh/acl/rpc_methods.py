@@ -9,10 +9,10 @@ from typing import ClassVar, Protocol, Self
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.denials import strict
-from svcmesh.net.rpc import AllowedCallers, Reply, Result, Rpc, RpcMethod, RpcMethods
+from svcmesh.net.rpc import AllowedCallers, Reply, Rpc, RpcMethod, RpcMethods
 
 
-class AuthorizedRpc(Rpc[Result], frozen=True):
+class AuthorizedRpc[Result](Rpc[Result], frozen=True):
     """An RPC whose handler runs only if the caller's token has the permissions in `needs`."""
 
     CALLERS = AllowedCallers.AUTHORIZED
@@ -32,7 +32,7 @@ class AuthorizedRpc(Rpc[Result], frozen=True):
         return authorizer.first_missing(self.needs())
 
 
-class NodeRpc(AuthorizedRpc[Result], frozen=True):
+class NodeRpc[Result](AuthorizedRpc[Result], frozen=True):
     """An RPC that an agent makes about its own node, which requires `node:write`."""
 
     node: str
@@ -41,7 +41,7 @@ class NodeRpc(AuthorizedRpc[Result], frozen=True):
         return (RequiredAccess(Resource.NODE, AccessLevel.WRITE, self.node),)
 
 
-class LenientNodeRpc(NodeRpc[Result], frozen=True):
+class LenientNodeRpc[Result](NodeRpc[Result], frozen=True):
     """A `NodeRpc` that is not recorded as a denial while ACLs are not enforced.
 
     Many agents have no token at that stage.
@@ -82,7 +82,7 @@ class Caller(Protocol):
         """
 
 
-class SelfAuthorizingRpc(Rpc[Result], frozen=True):
+class SelfAuthorizingRpc[Result](Rpc[Result], frozen=True):
     """An RPC whose handler authorizes the caller and filters the response itself."""
 
     CALLERS = AllowedCallers.AUTHORIZED

@@ -46,15 +46,7 @@ from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.loop.failure_streak import FailureStreak
 from svcmesh.lib.loop.steps import Steps
 from svcmesh.lib.loop.time_slicing import run_sliced
-from svcmesh.net.rpc import (
-    AllowedCallers,
-    ErrorCode,
-    Result,
-    Rpc,
-    RpcError,
-    RpcMethods,
-    seconds_untrusted,
-)
+from svcmesh.net.rpc import AllowedCallers, ErrorCode, Rpc, RpcError, RpcMethods, seconds_untrusted
 from svcmesh.store.forwarding.acl import AclStore
 from svcmesh.store.forwarding.forwarder import for_rpc, wait_limit_s
 from svcmesh.store.results import StoreError
@@ -314,7 +306,7 @@ class AclReplicator:
             return self.failure
         return await for_rpc(self._store.access.forward(request, is_write=False))
 
-    async def _call_primary(self, request: Rpc[Result], *, waits_s: float = 0.0) -> Result:
+    async def _call_primary[Result](self, request: Rpc[Result], *, waits_s: float = 0.0) -> Result:
         return await self._remote.call(
             self._primary, request, timeout_s=TIMEOUT_S + waits_s, waits_s=waits_s
         )

@@ -33,7 +33,7 @@ from svcmesh.mesh.replica import WAIT_S, unpack_update_untrusted
 from svcmesh.mesh.serving import MeshEndpoint, MeshStore, packed_update
 from svcmesh.mesh.state import wait_for
 from svcmesh.mesh.table import MeshTable
-from svcmesh.net.rpc import AllowedCallers, ErrorCode, Result, Rpc, RpcError, RpcMethods
+from svcmesh.net.rpc import AllowedCallers, ErrorCode, Rpc, RpcError, RpcMethods
 from svcmesh.store.forwarding.forwarder import for_rpc, wait_limit_s
 
 logger = logging.getLogger("mesh")
@@ -179,7 +179,7 @@ class MeshReplicator:
     def _secret(self) -> str:
         return "" if self._resolver is None else self._resolver.tokens.get(TokenKind.REPLICATION)
 
-    async def _call_primary(self, request: Rpc[Result], *, waits_s: float = 0.0) -> Result:
+    async def _call_primary[Result](self, request: Rpc[Result], *, waits_s: float = 0.0) -> Result:
         return await self._remote.call(
             self._primary, request, timeout_s=TIMEOUT_S + waits_s, waits_s=waits_s
         )

@@ -141,7 +141,7 @@ class Migration:
             calls, lambda: all_places(places, consul.datacenters), knows_datacenters
         )
 
-    def dns_source(self) -> "ExternalSource | None":
+    def dns_source(self) -> ExternalSource | None:
         """Return what answers DNS queries from Consul's catalog."""
         if self.consul is None:
             return None
@@ -149,7 +149,7 @@ class Migration:
 
         return ConsulDnsSource(self.consul)
 
-    def xds_catalog(self) -> "ExternalCatalog | None":
+    def xds_catalog(self) -> ExternalCatalog | None:
         """Return what reads the endpoints for xDS clients from Consul's catalog."""
         if self.consul is None:
             return None
@@ -165,7 +165,7 @@ def _create_coexistence(
     lan: LanPool,
     catalog: Catalog,
     running: ActiveServices,
-) -> "Coexistence":
+) -> Coexistence:
     """Create the component that runs this agent in a cluster managed by Consul servers."""
     from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
     from svcmesh.migration.coexistence.catalog_sync import Agent
@@ -225,7 +225,7 @@ def lacks_consul_servers(config: AgentConfig, servers: Sequence[Member]) -> bool
     return latest.phase not in (CutoverPhase.SVCMESH, CutoverPhase.ROLLING_BACK)
 
 
-def cutover_routes(calls: "CutoverRpc | None") -> LazyRoutes:
+def cutover_routes(calls: CutoverRpc | None) -> LazyRoutes:
     """Return the endpoints for the store cutover. If `calls` is None, they respond with 400."""
 
     def add_routes(endpoints: Endpoints) -> None:
@@ -238,8 +238,8 @@ def cutover_routes(calls: "CutoverRpc | None") -> LazyRoutes:
 
 
 def convert_consul_snapshot(
-    archive: "SnapshotArchive", skipped: Collection[str], note: Callable[[str], None]
-) -> "SnapshotArchive":
+    archive: SnapshotArchive, skipped: Collection[str], note: Callable[[str], None]
+) -> SnapshotArchive:
     """Implement `svcmesh.api.extensions.SnapshotConverter` for Consul snapshots."""
     from svcmesh.migration.snapshot.conversion import convert_untrusted
 

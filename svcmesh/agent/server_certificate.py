@@ -52,7 +52,7 @@ class ServerCertificate:
         self.ca = self._refresh(config)
         """None without `ca_key_file`."""
 
-    async def prepare(self, config: AgentConfig) -> "ClusterCa | None":
+    async def prepare(self, config: AgentConfig) -> ClusterCa | None:
         """Load the CA of a new configuration, and write a certificate for it if one is needed.
 
         The caller assigns the result to `ca` once the configuration is in effect.
@@ -62,7 +62,7 @@ class ServerCertificate:
         """
         return await in_thread(partial(self._refresh, config))
 
-    async def run(self, current: "CurrentConfig", rpc: "AgentRpc", reloads: asyncio.Lock) -> None:
+    async def run(self, current: CurrentConfig, rpc: AgentRpc, reloads: asyncio.Lock) -> None:
         """Check the certificate periodically, until canceled. `reloads` is held during a reload."""
         while True:
             await asyncio.sleep(CHECK_S)
@@ -78,7 +78,7 @@ class ServerCertificate:
                 except (ConfigError, ThreadLimitError) as error:
                     self._report(str(error))
 
-    def _refresh(self, config: AgentConfig) -> "ClusterCa | None":
+    def _refresh(self, config: AgentConfig) -> ClusterCa | None:
         ca, path = load_ca(config), own_certificate_file(config)
         if ca is not None and path is not None:
             settings = tls_settings(config)
@@ -91,7 +91,7 @@ class ServerCertificate:
         self.failures = {}
         return ca
 
-    def _renew(self, ca: "ClusterCa", path: Path, names: Sequence[str]) -> None:
+    def _renew(self, ca: ClusterCa, path: Path, names: Sequence[str]) -> None:
         try:
             pem = read_limited(path, CREDENTIAL_FILE)
         except OSError:
@@ -110,7 +110,7 @@ class ServerCertificate:
         self.failures = failures
 
 
-def load_ca(config: AgentConfig) -> "ClusterCa | None":
+def load_ca(config: AgentConfig) -> ClusterCa | None:
     """Read the CA of `ca_key_file`. Return None if the setting is empty. Blocks on disk I/O.
 
     Raises:

@@ -26,7 +26,7 @@ class BoundQueries:
     """Deletes prepared queries whose session is gone. Runs on servers; only the leader acts."""
 
     def __init__(
-        self, view: CatalogView, records: Catalog, service: StoreClient, server: "StoreServer"
+        self, view: CatalogView, records: Catalog, service: StoreClient, server: StoreServer
     ) -> None:
         self._view, self._records, self._service = view, records, service
         self._store, self._consensus = server.state, server.consensus

@@ -21,7 +21,7 @@ def create_wan(
     lan: LanPool,
     catalog: Catalog,
     calls: RpcPool,
-) -> "WanPool | WanDisabled | WanViaServers":
+) -> WanPool | WanDisabled | WanViaServers:
     """Create the agent's view of the WAN.
 
     A server is in the WAN pool unless `ports.serf_wan` is disabled. A client agent queries a

@@ -49,8 +49,8 @@ class SnapshotConverter(Protocol):
     """Converts a Consul snapshot to svcmesh's format, so that it can be restored."""
 
     def __call__(
-        self, archive: "SnapshotArchive", skipped: Collection[str], note: Callable[[str], None]
-    ) -> "SnapshotArchive":
+        self, archive: SnapshotArchive, skipped: Collection[str], note: Callable[[str], None]
+    ) -> SnapshotArchive:
         """Convert `archive` without the record types in `skipped`. Blocks.
 
         Calls `note` with a message for anything that the conversion changes or drops.

@@ -4,7 +4,7 @@ import base64
 from collections.abc import Iterable
 from itertools import starmap
 from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -25,10 +25,8 @@ from svcmesh.store.state.reads import KvFolder, Query
 
 KEYS_PER_STEP: Final = 100
 
-T = TypeVar("T")
 
-
-async def query_listing(
+async def query_listing[T](
     call: Call, *, folded: Query[T], unfolded: Query[T]
 ) -> tuple[ReadResult[T], dict[str, str], bool]:
     """List a prefix, and return the result, the response headers, and whether `folded` was used.

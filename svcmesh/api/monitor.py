@@ -26,7 +26,7 @@ async def monitor(call: Call) -> Stream:
     return Stream(_chunks(lines), headers, is_endless=True)
 
 
-async def _chunks(stream: LogStream) -> AsyncGenerator[bytes, None]:
+async def _chunks(stream: LogStream) -> AsyncGenerator[bytes]:
     try:
         while True:
             text = "\n".join(await stream.lines()) + "\n"

@@ -9,18 +9,15 @@ registration, and the caller only asks it to enter and to leave.
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from svcmesh.client.asynchronous import AsyncClient
 from svcmesh.client.errors import ClientClosedError, LockLostError
 from svcmesh.client.locks import Lock
 from svcmesh.client.loop_thread import ClientLoop, LoopThread
 
-T = TypeVar("T")
-R = TypeVar("R")
 
-
-class Block(Generic[T]):
+class Block[T]:
     """One use of an async context manager on the loop thread.
 
     Call `enter` and then `leave`. If either raises any exception, call `abandon`. In both `leave`
@@ -118,7 +115,7 @@ class Block(Generic[T]):
         if context is not None:
             await context.__aexit__(None if error is None else type(error), error, None)
 
-    def _start_task(self, coroutine: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
+    def _start_task[R](self, coroutine: Coroutine[Any, Any, R]) -> asyncio.Task[R]:
         """Start a task that can outlive an interrupted caller, and briefly delay `close()`."""
         task = asyncio.create_task(coroutine)
         # Retrieve the error, or asyncio would log it if the caller no longer waits for it.
@@ -127,7 +124,7 @@ class Block(Generic[T]):
         return task
 
 
-async def _wait_without_canceling(task: asyncio.Task[R]) -> R:
+async def _wait_without_canceling[R](task: asyncio.Task[R]) -> R:
     """Return the result of `task`. Unlike `await task`, a canceled wait leaves the task running."""
     await asyncio.wait([task])
     return task.result()

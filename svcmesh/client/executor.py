@@ -6,12 +6,9 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from importlib import import_module
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from svcmesh.client import threads
-
-T = TypeVar("T")
-P = ParamSpec("P")
 
 RECENT_WORK_S: Final = 0.25
 """A fork does not wait for an older job, which is most likely a name lookup that has no answer."""
@@ -38,7 +35,7 @@ class Executor(ThreadPoolExecutor):
         now = time.monotonic()
         return any(now < at + RECENT_WORK_S for at in self._submitted_at.values())
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[T, **P](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         future: Future[T] = Future()
         future.set_running_or_notify_cancel()
         loop = asyncio.get_running_loop()

@@ -37,7 +37,7 @@ PAUSE_S_MAX: Final = FORK_WAIT_S + 1.0
 
 EXECUTOR_POLL_S: Final = 0.001
 
-_PAUSES: Final[PerProcess[list["ForkPause"]]] = PerProcess(list)
+_PAUSES: Final[PerProcess[list[ForkPause]]] = PerProcess(list)
 """One item for each running loop thread."""
 
 _RESUME_LATCHES: Final[dict[int, threads.Latch]] = {}

@@ -3,10 +3,8 @@
 import os
 from collections.abc import Callable
 from random import Random
-from typing import Final, Generic, TypeVar
+from typing import Final
 from weakref import WeakSet
-
-T = TypeVar("T")
 
 ProcessKey = tuple[int, int]
 
@@ -24,7 +22,7 @@ def this_process() -> ProcessKey:
     return os.getpid(), _fork_depth
 
 
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """A value that each process creates for itself on first use.
 
     It takes no lock, because a child would inherit that lock in any state. Threads that race may

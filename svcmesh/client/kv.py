@@ -5,7 +5,7 @@ Redirects are not followed, because Consul redirects a key like `a//b` or `a/../
 
 from collections.abc import Callable, Iterable, Sequence
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 from svcmesh.client import arguments
 from svcmesh.client.errors import InvalidResponseError, OutcomeUnknownError, RequestRefusedError
@@ -21,8 +21,6 @@ from svcmesh.client.kv_entries import (
 from svcmesh.client.transport import NOT_FOUND, JsonResponse, Transport
 from svcmesh.client.watches import AsyncWatch, BlockingQuery, WatchConfig
 from svcmesh.lib.golang.urls import key_path
-
-T = TypeVar("T")
 
 CONFLICT: Final = 409
 
@@ -142,7 +140,7 @@ class AsyncKvStore:
             raise OutcomeUnknownError("agent response is neither true nor false")
         return result
 
-    def _watch(
+    def _watch[T](
         self,
         key: str,
         query: Sequence[tuple[str, str]],

@@ -19,7 +19,7 @@ from typing import Final
 
 from svcmesh.client.forks import PerProcess
 
-_OPEN: Final[PerProcess[list["SigtermDelay"]]] = PerProcess(list)
+_OPEN: Final[PerProcess[list[SigtermDelay]]] = PerProcess(list)
 
 
 class SigtermDelay:

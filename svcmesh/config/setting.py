@@ -11,7 +11,7 @@ setting.
 
 from collections.abc import Iterator, Mapping
 from dataclasses import field, fields, replace
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct, structs
 
@@ -21,7 +21,6 @@ from svcmesh.config.values import Kind, Value, value_text
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
 
-C = TypeVar("C", bound="DataclassInstance")
 
 Synonyms = tuple[tuple[Value, Value], ...]
 
@@ -220,7 +219,7 @@ def matching_fields(cls: type, source: object) -> dict[str, Any]:
     }
 
 
-def merged(running: C, reloaded: C) -> C:
+def merged[C: "DataclassInstance"](running: C, reloaded: C) -> C:
     """Return `reloaded` with every non-reloadable setting reset to its value in `running`.
 
     Fields that are not settings, such as service definitions, come from `reloaded`.

@@ -5,19 +5,13 @@ Values in files are strictly typed, whereas flags are strings. Both parse to the
 
 from collections.abc import Mapping, Sequence
 from enum import StrEnum
-from typing import TypeAlias, TypeVar
 
 from svcmesh.errors import ConfigError
 from svcmesh.lib.golang.formats import format_duration, parse_bool, parse_duration
 from svcmesh.lib.golang.json_fields import json_kind
 
-Value: TypeAlias = (
-    str | int | float | bool | tuple[str, ...] | dict[str, str | float | tuple[str, ...]]
-)
+type Value = str | int | float | bool | tuple[str, ...] | dict[str, str | float | tuple[str, ...]]
 """A parsed setting value. Durations are in seconds."""
-
-
-T = TypeVar("T")
 
 
 class Kind(StrEnum):
@@ -70,7 +64,7 @@ class TypedValues:
         """Return a setting that maps names to lists of strings."""
         return self._typed(path, dict)
 
-    def _typed(self, path: str, kind: type[T]) -> T:
+    def _typed[T](self, path: str, kind: type[T]) -> T:
         value = self.all[path]
         assert isinstance(value, kind), path
         return value

@@ -100,9 +100,7 @@ class HostTable:
             for host in takewhile(lambda one: one.revision > revision, reversed(table.values()))
         ]
 
-    def refresh(
-        self, gossip: Gossip, view: CatalogView, *, now: float
-    ) -> Generator[None, None, None]:
+    def refresh(self, gossip: Gossip, view: CatalogView, *, now: float) -> Generator[None]:
         """Bring the table up to date, in time slices. Only one refresh may run at a time.
 
         Changes of state and changes in the catalog are found at once. Gossip does not log other

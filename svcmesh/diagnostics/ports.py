@@ -52,7 +52,7 @@ def taken_ports(ports: dict[int, PortUse]) -> dict[int, str]:
 
     try:
         connections = psutil.net_connections("inet")
-    except (psutil.AccessDenied, OSError):
+    except psutil.AccessDenied, OSError:
         return {}  # macOS shows them only to root, and Linux needs /proc.
     found: dict[int, str] = {}
     for connection in connections:

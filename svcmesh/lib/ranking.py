@@ -1,9 +1,7 @@
 """Selection of the best search matches of each kind, in bounded memory."""
 
 from collections.abc import Iterator
-from typing import Final, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Final
 
 MATCHES_DEFAULT: Final = 10
 MATCHES_MAX: Final = 200
@@ -12,7 +10,7 @@ MATCHES_MAX: Final = 200
 SortKey = tuple[int, int, str]
 
 
-class TopMatches(Generic[T]):
+class TopMatches[T]:
     """Retains the best `limit` search matches of each kind, and counts all matches."""
 
     def __init__(self, limit: int) -> None:

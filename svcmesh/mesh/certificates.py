@@ -308,7 +308,7 @@ def _signing_problem(key: str, intermediate: str, root: str) -> str | None:
             return f"the private key does not match the {noun}"
         if not _is_authority(issuer):
             return f"the {noun} is not a CA certificate"
-    except (AuthorityError, ValueError, UnsupportedAlgorithm, x509.DuplicateExtension):
+    except AuthorityError, ValueError, UnsupportedAlgorithm, x509.DuplicateExtension:
         return f"the private key or the {noun} is invalid"
     if intermediate and not _is_issued_by(intermediate, root):
         return "the intermediate certificate is not signed by the active root"
@@ -323,7 +323,7 @@ def _check_can_sign(authority: CertificateAuthority) -> None:
 def _is_issued_by(certificate: str, issuer: str) -> bool:
     try:
         _load(certificate).verify_directly_issued_by(_load(issuer))
-    except (AuthorityError, ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except AuthorityError, ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return True
 
@@ -423,7 +423,7 @@ def _check_provided_root(root: x509.Certificate, key: PrivateKey, *, now_utc: fl
         raise AuthorityError("RootCert: certificate does not match PrivateKey")
     try:
         root.verify_directly_issued_by(root)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         text = "RootCert: not self-signed, or signed with an unsupported algorithm such as SHA-1"
         raise AuthorityError(text) from None
     if not _is_authority(root):

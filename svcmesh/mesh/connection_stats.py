@@ -41,7 +41,7 @@ class ConnectionStats(Struct, array_like=True):
     refused: dict[str, DeniedConnections] = field(default_factory=dict)
     """Denials by intention ID or TLS error. The empty key stands for the default policy."""
 
-    def add(self, other: "ConnectionStats") -> None:
+    def add(self, other: ConnectionStats) -> None:
         """Add the statistics in `other` to this object."""
         self.allowed += other.allowed
         self.last_s_utc = max(self.last_s_utc, other.last_s_utc)
@@ -109,7 +109,7 @@ class ConnectionStatsTable:
     def merge_untrusted(
         self,
         packed: Any,  # noqa: ANN401 -- bytes, if valid
-    ) -> Generator[None, None, None]:
+    ) -> Generator[None]:
         """Merge the output of `pack` into this table, yielding after each row.
 
         Raises:

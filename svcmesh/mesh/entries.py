@@ -6,7 +6,7 @@ its `Meta` and the order of its sources. Intentions that were never written as a
 until one of them is removed.
 """
 
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from uuid import uuid4
 
 import msgspec
@@ -27,10 +27,10 @@ INTENTIONS: Final = ServiceIntentions.KIND
 ORDER: Final = "Order"
 """The field of a header that lists the lowercase source names."""
 
-_Entry = TypeVar("_Entry", bound=EntryDefinition)
 
-
-def find_entry(table: MeshTable, kind: type[_Entry], name: str) -> _Entry | None:
+def find_entry[Entry: EntryDefinition](
+    table: MeshTable, kind: type[Entry], name: str
+) -> Entry | None:
     """Return the stored entry of `kind` for `name`. For intentions, use `intentions_to`.
 
     Fields that this version does not know are ignored. Return None if there is no such entry, or if

@@ -11,7 +11,7 @@ from bisect import insort
 from collections.abc import Iterable
 from itertools import chain, takewhile
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
@@ -30,8 +30,6 @@ from svcmesh.services.definitions.config_entries import ALL, ALLOW
 
 CHANGES_MAX: Final = 1000
 """The number of recent revisions whose changed keys are retained."""
-
-_R = TypeVar("_R", Intention, ConfigEntry)
 
 
 class Decision(Struct, frozen=True):
@@ -176,7 +174,7 @@ class MeshTable:
             _remove(self._entries, before.id.lower(), before)
 
 
-def _remove(index: dict[str, list[_R]], name: str, record: _R) -> None:
+def _remove[R: (Intention, ConfigEntry)](index: dict[str, list[R]], name: str, record: R) -> None:
     index[name].remove(record)
     if not index[name]:
         del index[name]

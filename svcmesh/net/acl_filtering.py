@@ -17,7 +17,7 @@ class AclFiltering(Enum):
     @classmethod
     def of(
         cls, request_headers: Mapping[str, str], response_header: Callable[[str], str | None]
-    ) -> "AclFiltering":
+    ) -> AclFiltering:
         if response_header("X-Consul-Results-Filtered-By-ACLs") == "true":
             return cls.REPORTED
         if "X-Consul-Token" in request_headers:

@@ -3,13 +3,11 @@
 from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar, cast
+from typing import cast
 from weakref import ref
 
 import h2.config
 import h2.connection
-
-T = TypeVar("T")
 
 
 class Http2State(h2.connection.H2Connection):
@@ -33,7 +31,7 @@ class Http2State(h2.connection.H2Connection):
             )
 
 
-def _weakly_bound(
-    method: Callable[[Http2State, object], T], state: "ref[Http2State]"
+def _weakly_bound[T](
+    method: Callable[[Http2State, object], T], state: ref[Http2State]
 ) -> Callable[[object], T]:
     return lambda frame: method(cast("Http2State", state()), frame)

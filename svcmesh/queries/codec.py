@@ -6,7 +6,7 @@ Records use the catalog's own encoding (see `_Row`). Decoded rows have the same 
 
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -31,7 +31,6 @@ PackedQuery = tuple[str, bytes]
 PackedRows = list[Any]
 """Service instances. There can be thousands, so `unpack_rows_untrusted` validates them lazily."""
 
-R = TypeVar("R", NodeRecord, ServiceRecord, CheckRecord, QueryRecord)
 
 REASON: Final = "query-instances"
 
@@ -144,7 +143,9 @@ def _unpack_row(packed: object) -> ServiceRow:
     return row
 
 
-def _record(kind: Kind, record_id: str, raw: bytes, record_type: type[R]) -> R:
+def _record[R: (NodeRecord, ServiceRecord, CheckRecord, QueryRecord)](
+    kind: Kind, record_id: str, raw: bytes, record_type: type[R]
+) -> R:
     record = decode_body_untrusted(kind, record_id, raw)
     if not isinstance(record, record_type):
         raise DecodeError(REASON, f"expected a {kind.name.lower()} record")

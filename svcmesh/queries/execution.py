@@ -6,7 +6,7 @@
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from random import Random
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
@@ -22,8 +22,6 @@ from svcmesh.queries.selection import NEAR_AGENT, NEAR_IP, Selection
 from svcmesh.queries.templates import TemplateError, compiled
 
 BY_NAME_ONLY: Final = "prepared query templates can only be resolved up by name, not by ID"
-
-T = TypeVar("T")
 
 
 class QueryNotFoundError(SvcmeshError):
@@ -119,7 +117,7 @@ class QueryEngine:
             return found[0].name if found else ""
         return near
 
-    def sample(self, rows: Sequence[T], count_max: int) -> list[T]:
+    def sample[T](self, rows: Sequence[T], count_max: int) -> list[T]:
         """Return up to `count_max` of `rows`, in random order."""
         return self._rng.sample(rows, min(len(rows), count_max))
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from itertools import chain
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
@@ -17,8 +17,6 @@ NEAR_NODE_SEARCH_DEPTH: Final = 10
 """The `Near` node is moved to the front only if it is within this many leading results."""
 
 _node_name: Final = attrgetter("node.name")
-
-T = TypeVar("T")
 
 
 class Selection(Struct, frozen=True):
@@ -35,7 +33,7 @@ class Selection(Struct, frozen=True):
     service_meta: tuple[tuple[str, str], ...] = ()
 
     @classmethod
-    def of(cls, query: QueryRecord) -> "Selection":
+    def of(cls, query: QueryRecord) -> Selection:
         """Return the criteria of `query`. A template must already be rendered."""
         return cls(
             service=query.service.lower(),
@@ -98,7 +96,7 @@ def _meets(criterion: str, tags: set[str]) -> bool:
     return criterion[1:] not in tags if criterion.startswith("!") else criterion in tags
 
 
-def nearest_first(rows: Sequence[T], distances: Sequence[float], near: str) -> list[T]:
+def nearest_first[T](rows: Sequence[T], distances: Sequence[float], near: str) -> list[T]:
     """Return `rows` stably sorted by `distances`, their nodes' distances from node `near`.
 
     An instance on `near` itself is swapped to the front if it is among the first

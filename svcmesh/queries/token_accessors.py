@@ -42,7 +42,7 @@ class TokenAccessorRewriter:
         for row in self._with_secret():
             try:
                 rewritten = await with_token_accessor(row.record, self._acl)
-            except (UnknownTokenError, AclUnavailableError):
+            except UnknownTokenError, AclUnavailableError:
                 # The token does not exist, or cannot be resolved yet.
                 continue
             if rewritten != row.record and self._catalog.view.queries.get(row.record.id) is row:

@@ -43,7 +43,7 @@ class ClusterMeta(Struct, frozen=True):
     predecessors: tuple[ClusterId, ...] = ()
     """IDs of the clusters that this one replaced through outage recovery, oldest first."""
 
-    def succeeded_by(self, cluster_id: ClusterId, *, version: int) -> "ClusterMeta":
+    def succeeded_by(self, cluster_id: ClusterId, *, version: int) -> ClusterMeta:
         """Return the metadata of a cluster that replaces this one after outage recovery."""
         predecessors = (
             (*self.predecessors, self.cluster_id) if self.cluster_id else self.predecessors
@@ -55,7 +55,7 @@ class ClusterMeta(Struct, frozen=True):
         return bytes(msgpack.packb([self.cluster_id, self.version, self.predecessors]))
 
     @classmethod
-    def decode_untrusted(cls, data: bytes) -> "ClusterMeta":
+    def decode_untrusted(cls, data: bytes) -> ClusterMeta:
         """Decode cluster metadata from the data of a log entry.
 
         Raises:

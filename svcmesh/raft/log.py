@@ -1,7 +1,6 @@
 """The in-memory Raft log, including the membership and cluster metadata that it defines."""
 
 from collections.abc import Iterable, Sequence
-from typing import Generic, TypeVar
 
 from svcmesh.raft.cluster_meta import ClusterMeta
 from svcmesh.raft.types import (
@@ -15,10 +14,8 @@ from svcmesh.raft.types import (
     Term,
 )
 
-T = TypeVar("T")
 
-
-class ConfigHistory(Generic[T]):
+class ConfigHistory[T]:
     """Successive values of a configuration stored in the log, such as the membership.
 
     The latest value is in effect, whether or not it is committed.

@@ -55,7 +55,7 @@ class Membership(Struct, frozen=True):
     learners: tuple[ServerId, ...] = ()
 
     @classmethod
-    def of(cls, voters: "set[ServerId]", learners: "set[ServerId] | None" = None) -> "Membership":
+    def of(cls, voters: set[ServerId], learners: set[ServerId] | None = None) -> Membership:
         """Build a membership from sets. A server in both sets becomes a voter."""
         return cls(tuple(sorted(voters)), tuple(sorted((learners or set()) - voters)))
 
@@ -69,7 +69,7 @@ class Membership(Struct, frozen=True):
         """The smallest number of voters that is a majority."""
         return len(self.voters) // 2 + 1
 
-    def voters_changed(self, other: "Membership") -> int:
+    def voters_changed(self, other: Membership) -> int:
         """Return the number of servers that are voters in exactly one of the two memberships."""
         return len(set(self.voters) ^ set(other.voters))
 
@@ -78,7 +78,7 @@ class Membership(Struct, frozen=True):
         return bytes(msgpack.packb([self.voters, self.learners]))
 
     @classmethod
-    def decode_untrusted(cls, data: bytes) -> "Membership":
+    def decode_untrusted(cls, data: bytes) -> Membership:
         """Decode a membership from the data of a log entry.
 
         Raises:

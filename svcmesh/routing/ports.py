@@ -3,12 +3,14 @@
 The port has no part in the policy's decision, so all names of a service lead to the same target.
 """
 
+from collections.abc import Sized
+
 from msgspec.structs import replace
 
-from svcmesh.routing.evaluation import Decision, Local, Source, Step, Unreachable
+from svcmesh.routing.evaluation import Decision, Source, Step, Unreachable
 
 
-def select_port(
+def select_port[Local: Sized](
     decision: Decision[Local], source: Source[Local], port: str
 ) -> Decision[Local] | None:
     """Restrict `decision` to a lowercase port name. Return None if `source` has to fetch first."""

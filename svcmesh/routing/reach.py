@@ -8,9 +8,9 @@ Gossip says nothing about the reach of other datacenters and external nodes. So 
 fails over to them nor leaves a stage that uses them, and it sends no request.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence, Sized
 from math import ceil
-from typing import Generic, cast
+from typing import cast
 
 from msgspec.structs import replace
 
@@ -20,7 +20,6 @@ from svcmesh.routing.evaluation import (
     Choice,
     Decision,
     Found,
-    Local,
     Source,
     Stage,
     Step,
@@ -32,10 +31,10 @@ from svcmesh.routing.evaluation import (
 )
 from svcmesh.routing.selectors import Client
 
-_StageResults = Sequence[tuple[Stage, tuple[Found[Local], ...]]]
+type _StageResults[Local: Sized] = Sequence[tuple[Stage, tuple[Found[Local], ...]]]
 
 
-class ReachEvaluator(Generic[Local]):
+class ReachEvaluator[Local: Sized]:
     """Evaluates routing policies, and prefers the instances in reach while the agent is cut off."""
 
     def __init__(self, suspects: Suspects, nodes_of: Callable[[Local], Iterable[str]]) -> None:
@@ -101,7 +100,7 @@ class ReachEvaluator(Generic[Local]):
         return self._nodes_of(cast("Local", choice.instances))
 
 
-def _with_later_stages(
+def _with_later_stages[Local: Sized](
     policy: RoutingRecord, source: Source[Local], reached: _StageResults[Local]
 ) -> _StageResults[Local] | None:
     """Return `reached` and the failovers after it, of which only local ones are looked up."""
@@ -114,7 +113,9 @@ def _with_later_stages(
     return results
 
 
-def _with_local_weight(choices: Sequence[Choice[Local]], total: int) -> list[Choice[Local]]:
+def _with_local_weight[Local: Sized](
+    choices: Sequence[Choice[Local]], total: int
+) -> list[Choice[Local]]:
     """Scale the local targets' weights up to `total`, so that no other datacenter gains traffic."""
     current = _local_weight(choices)
 
@@ -125,9 +126,9 @@ def _with_local_weight(choices: Sequence[Choice[Local]], total: int) -> list[Cho
     return [one if one.of.target.datacenter else scale(one) for one in choices]
 
 
-def _local_weight(choices: Iterable[Choice[Local]]) -> int:
+def _local_weight[Local: Sized](choices: Iterable[Choice[Local]]) -> int:
     return sum(one.of.weight for one in choices if not one.of.target.datacenter)
 
 
-def _count(choices: Iterable[Choice[Local]]) -> int:
+def _count[Local: Sized](choices: Iterable[Choice[Local]]) -> int:
     return sum(len(one.instances) for one in choices)

@@ -69,7 +69,7 @@ class CreateIndexes:
 
     def settle(
         self, service_ids: Iterable[str], raised: Mapping[str, int]
-    ) -> "asyncio.Future[None] | None":
+    ) -> asyncio.Future[None] | None:
         """Make these instances' numbers final. Return the write to disk, if one is needed."""
         changed = []
         for old in filter(None, map(self._creations.get, service_ids)):
@@ -83,7 +83,7 @@ class CreateIndexes:
         if self._creations.pop(service_id, None):
             self._committer.save(creation_plan(service_id, None))
 
-    def _save(self, creations: list[Creation]) -> "asyncio.Future[None]":
+    def _save(self, creations: list[Creation]) -> asyncio.Future[None]:
         self.adopt(creations)
         plan = FileChanges()
         for creation in creations:

@@ -79,7 +79,7 @@ class Chart:
             )
         return "\n".join([*parts, "</svg>", ""])
 
-    def _draw_spans(self, scale: "_Scale") -> list[str]:
+    def _draw_spans(self, scale: _Scale) -> list[str]:
         bottom = HEIGHT - _BOTTOM
         return [
             f"<rect x='{scale.x(s.begin):.1f}' y='{_TOP}' height='{bottom - _TOP}' "
@@ -89,7 +89,7 @@ class Chart:
         ]
 
     def _draw_axes(
-        self, scale: "_Scale", x_ticks: Sequence[float], y_ticks: Sequence[float]
+        self, scale: _Scale, x_ticks: Sequence[float], y_ticks: Sequence[float]
     ) -> list[str]:
         bottom, right = HEIGHT - _BOTTOM, WIDTH - _RIGHT
         parts = []

@@ -51,7 +51,7 @@ class World(Protocol):
 
     def new_rng(self) -> Random: ...
 
-    def note(self, member: "SimulatedMember", event: Event) -> None:
+    def note(self, member: SimulatedMember, event: Event) -> None:
         """Record an event that a member emitted."""
 
 
@@ -169,7 +169,7 @@ class SimulatedMember:
         if self.tenant is not None:
             self.tenant.begin()
 
-    def join(self, to: "SimulatedMember | Address") -> int:
+    def join(self, to: SimulatedMember | Address) -> int:
         """Start joining the pool through `to`, and return the push/pull stream ID."""
         address = to if isinstance(to, Address) else to.address
         stream_id, effects = self.machine.join(address, now=self._clock.now)

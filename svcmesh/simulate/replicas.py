@@ -53,7 +53,7 @@ class SimulatedReplica:
     Invariant: while the member runs, it is woken at the replica's earliest deadline.
     """
 
-    def __init__(self, catalog: "SimulatedCatalog", member: SimulatedMember) -> None:
+    def __init__(self, catalog: SimulatedCatalog, member: SimulatedMember) -> None:
         self.member = member
         self.services: dict[str, ServiceRecord] = {}
         """The host's registered services by ID. They persist across restarts."""

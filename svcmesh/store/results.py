@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncGenerator
 from enum import StrEnum
-from typing import Final, Generic
+from typing import Final
 
 from msgspec import Struct
 
@@ -10,7 +10,6 @@ from svcmesh.acl.resolver import DENIAL_PREFIXES
 from svcmesh.errors import SvcmeshError
 from svcmesh.store.state import CommandAnswer
 from svcmesh.store.state.commands import Command
-from svcmesh.store.state.request import Result
 
 NO_LEADER: Final = "No cluster leader"
 """Consul's error text, which clients match on."""
@@ -33,7 +32,7 @@ class NoLeaderError(SvcmeshError):
         self.cause = cause
 
     @classmethod
-    def from_message(cls, text: str) -> "NoLeaderError":
+    def from_message(cls, text: str) -> NoLeaderError:
         """Rebuild the error from the message that another agent returned."""
         _, _, cause = text.partition(" can be reached: ")
         return cls(cause=cause)
@@ -45,7 +44,7 @@ class StoreError(SvcmeshError):
     http_status = 500
 
     @staticmethod
-    def from_message(text: str) -> "StoreError":
+    def from_message(text: str) -> StoreError:
         """Rebuild the error from the message with which a server rejected a request.
 
         The response has no code that identifies a denial, so the text decides.
@@ -67,7 +66,7 @@ class RateLimitedError(StoreError):
         self.http_status, self.bound = 429, "rpc-rate"
 
 
-def result_of(_: Command[Result], answer: CommandAnswer) -> Result:
+def result_of[Result](_: Command[Result], answer: CommandAnswer) -> Result:
     """Return the result in the state machine's response to a command.
 
     Raises:
@@ -94,7 +93,7 @@ class ConsistencyMode(StrEnum):
     """Served by any server from its local state."""
 
 
-class ReadResult(Struct, Generic[Result], frozen=True):
+class ReadResult[Result](Struct, frozen=True):
     """The value and index that a read returned, with metadata about its staleness."""
 
     index: int
@@ -115,5 +114,5 @@ class SavedSnapshot(Struct, frozen=True):
     last_contact_ms: int
     """Leader contact as seen by the server that created the snapshot."""
     size_bytes: int
-    pieces: AsyncGenerator[bytes, None]
+    pieces: AsyncGenerator[bytes]
     """The archive's chunks. The consumer must close the generator."""

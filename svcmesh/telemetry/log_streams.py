@@ -25,7 +25,7 @@ class LogStream(logging.Handler):
         *,
         as_json: bool,
         on_overflow: Callable[[], None],
-        on_close: Callable[["LogStream"], None],
+        on_close: Callable[[LogStream], None],
     ) -> None:
         super().__init__(level)
         self._on_close = on_close

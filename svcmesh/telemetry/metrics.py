@@ -78,12 +78,12 @@ class Distribution(Struct):
     most: float = 0.0
 
     @staticmethod
-    def of(values: Sequence[float]) -> "Distribution":
+    def of(values: Sequence[float]) -> Distribution:
         """Summarize `values`, which must not be empty."""
-        squares = sum(map(mul, values, values))
+        squares = sum(map(mul, values, values, strict=True))
         return Distribution(len(values), sum(values), squares, min(values), max(values))
 
-    def join(self, other: "Distribution") -> "Distribution":
+    def join(self, other: Distribution) -> Distribution:
         """Return a new distribution that combines this one with `other`."""
         if not self.count or not other.count:
             return copy(self if self.count else other)

@@ -5,15 +5,12 @@ The comparison of versions also loads this with earlier releases, so it imports 
 
 from collections.abc import Callable, Iterator, Sequence
 from itertools import permutations
-from typing import TypeVar
-
-T = TypeVar("T")
 
 SHAPES = ("hub", "zones", "dmz", "one-way")
 """Clients reach no other client; only their half; all except a few; the other half one way."""
 
 
-def blocked_pairs(shape: str, clients: Sequence[T]) -> Iterator[tuple[T, T]]:
+def blocked_pairs[T](shape: str, clients: Sequence[T]) -> Iterator[tuple[T, T]]:
     """Yield each source and target that a firewall separates. The DMZ has the first clients."""
     dmz_size = 3 if len(clients) > 12 else 1
     is_blocked: Callable[[int, int], bool] = {

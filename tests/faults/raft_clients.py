@@ -118,7 +118,7 @@ class Client:
                 began_at = time.monotonic()
                 session = await self._make_session()
                 await self._lock_with(session, began_at, ends_at)
-            except (RejectedError, UnknownOutcomeError):
+            except RejectedError, UnknownOutcomeError:
                 # An in-flight release could undo a later acquisition by the same session, so
                 # destroy the session and use a new one.
                 await self._destroy_session(session)
@@ -177,7 +177,7 @@ class Client:
         """Read `key`, then write a new value with check-and-set."""
         try:
             seen = await self._read(key, "consistent")
-        except (RejectedError, UnknownOutcomeError):
+        except RejectedError, UnknownOutcomeError:
             return
         value = self._new_value()
         index = seen.get("ModifyIndex", 0)
@@ -191,7 +191,7 @@ class Client:
         asked_at = time.monotonic()
         try:
             await self._request("PUT", f"/v1/kv/{key}", b"1")
-        except (RejectedError, UnknownOutcomeError):
+        except RejectedError, UnknownOutcomeError:
             return
         self.record.acknowledged.append((key, asked_at))
         self.record.written_at.append((asked_at, time.monotonic()))
@@ -201,7 +201,7 @@ class Client:
         operation = Operation(self.number, key, "get", (), time.monotonic())
         try:
             operation.result = _value(await self._read(key, mode))
-        except (RejectedError, UnknownOutcomeError):
+        except RejectedError, UnknownOutcomeError:
             return
         operation.returned_at = time.monotonic()
         self.record.operations.append(operation)

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from random import Random
-from typing import TypeVar
 
 from gossip.config import GossipConfig, SerfConfig, SwimConfig
 from gossip.serf import LocalMember, Serf
@@ -208,10 +207,7 @@ def messages(effects: Iterable[Effect]) -> list[PacketMessage]:
     return [message for packet in sent(effects) for message in packet.messages]
 
 
-T = TypeVar("T")
-
-
-def of_type(kind: type[T], values: Iterable[object]) -> list[T]:
+def of_type[T](kind: type[T], values: Iterable[object]) -> list[T]:
     return [value for value in values if isinstance(value, kind)]
 
 

@@ -56,7 +56,7 @@ class Browser:
         self._responses: dict[int, dict[str, Any]] = {}
         self.pages: dict[str, Page] = {}
 
-    def open(self, url: str, script: str = "") -> "Page":
+    def open(self, url: str, script: str = "") -> Page:
         """Open `url` in a new tab. `script` runs in each of its documents, before their own."""
         target = self.call("Target.createTarget", url="about:blank")["targetId"]
         session = self.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]

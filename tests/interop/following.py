@@ -74,7 +74,7 @@ def call_web(address: str, count: int) -> set[int]:
             answer = front.getresponse()
             text = answer.read()
             answers.add(int(text) if answer.status == 200 else -1)
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return {-1}
     finally:
         front.close()

@@ -132,7 +132,7 @@ def booted(boot: subprocess.Popen[bytes]) -> int | None:
     try:
         first = int(children.read_text())
         return first if Path(f"/proc/{first}/comm").read_text() == "systemd\n" else None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -13,7 +13,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -212,11 +212,8 @@ class Serf(Child):
         wait_until(self.statuses, what=lambda: f"{self.name} answers\n{self.output()}")
 
 
-Agent = TypeVar("Agent", Svcmesh, Serf)
-
-
 @contextlib.contextmanager
-def running(first: Agent, *others: Svcmesh | Serf) -> Iterator[Agent]:
+def running[Agent: (Svcmesh, Serf)](first: Agent, *others: Svcmesh | Serf) -> Iterator[Agent]:
     """Wait until all agents respond, yield the first, and kill any that still run on exit."""
     with killed_on_exit(first, *others):
         for agent in (first, *others):

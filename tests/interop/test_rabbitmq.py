@@ -51,7 +51,7 @@ class Erlang:
         (folder / ".erlang.cookie").write_text(COOKIE)
         (folder / ".erlang.cookie").chmod(0o400)
 
-    def members(self, broker: "Broker") -> list[str]:
+    def members(self, broker: Broker) -> list[str]:
         """Return the names of the brokers in the cluster of `broker`."""
         code = f"io:write(rpc:call('{broker.name}', rabbit_nodes, list_members, [])), halt()."
         command = [self.bin / "erl", "-noshell", "-hidden", "-name", "ask@127.0.0.1", "-eval", code]

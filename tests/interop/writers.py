@@ -16,7 +16,7 @@ class Writers:
         self._agent, self._is_over = agent, threading.Event()
         self._threads = [threading.Thread(target=self._write, args=(f"w{n}",)) for n in range(4)]
 
-    def __enter__(self) -> "Writers":
+    def __enter__(self) -> Writers:
         for thread in self._threads:
             thread.start()
         return self

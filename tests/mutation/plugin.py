@@ -70,7 +70,7 @@ class MutationRun:
                 self._verdicts[number] = verdict = self._judge(number)
                 if self._plan.results:
                     append_result(self._plan.results, mutation, verdict)
-        except (TimeLimitError, KeyboardInterrupt):
+        except TimeLimitError, KeyboardInterrupt:
             print("Stopped early.")
 
     def report(self) -> bool:

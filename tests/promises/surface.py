@@ -23,7 +23,7 @@ def parameters(thing: Any) -> list[Any] | None:  # any exported object
     """Return each parameter's name, kind and whether it has a default; None if unavailable."""
     try:
         found = inspect.signature(thing).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return [
         [p.name, p.kind.name, p.default is not p.empty]

@@ -22,7 +22,7 @@ def extends(new, old):
     if isinstance(old, dict) and isinstance(new, dict):
         return all(key in new and extends(new[key], value) for key, value in old.items())
     if isinstance(old, list) and isinstance(new, list):
-        return len(old) == len(new) and all(map(extends, new, old))
+        return len(old) == len(new) and all(map(extends, new, old, strict=True))
     return new == old
 
 

@@ -50,7 +50,7 @@ class Worker:
         )
         self.command = f"sh {directory}/start"
 
-    def __enter__(self) -> "Worker":
+    def __enter__(self) -> Worker:
         self._pipe.__enter__()
         return self
 

@@ -7,7 +7,6 @@ run, for example because it has no IPv6, are still skipped.
 """
 
 from collections.abc import Generator
-from typing import TypeVar
 
 import pytest
 
@@ -15,10 +14,10 @@ from tests.support.kernel_features import REASON_PREFIX
 
 VARIABLE = "SVCMESH_REQUIRE_PROGRAMS"
 
-Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
-
-def fail_if_program_is_missing(report: Report) -> Report:
+def fail_if_program_is_missing[Report: (pytest.TestReport, pytest.CollectReport)](
+    report: Report,
+) -> Report:
     if report.skipped and isinstance(report.longrepr, tuple):
         _file, _line, reason = report.longrepr
         if "not installed" in reason or REASON_PREFIX in reason:

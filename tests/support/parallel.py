@@ -69,7 +69,7 @@ class Controller:
     def _receive(self, session, connection):
         try:
             message = connection.recv()
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             message = None
         match message:
             case "claimed", name:

@@ -11,7 +11,7 @@ class LivenessPipe:
         self.path = path
         os.mkfifo(path)
 
-    def __enter__(self) -> "LivenessPipe":
+    def __enter__(self) -> LivenessPipe:
         self._reading = os.open(self.path, os.O_RDONLY | os.O_NONBLOCK)
         return self
 

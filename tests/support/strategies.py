@@ -1,13 +1,9 @@
 """Hypothesis strategies shared by the tests of several packages."""
 
-from typing import TypeVar
-
 from hypothesis import strategies as st
 
-T = TypeVar("T")
 
-
-def values(kind: type[T], **fields: st.SearchStrategy[object]) -> st.SearchStrategy[T]:
+def values[T](kind: type[T], **fields: st.SearchStrategy[object]) -> st.SearchStrategy[T]:
     """Return a strategy for `kind` that draws `fields` and uses defaults for all other fields.
 
     `st.builds` would also draw the other fields of a `msgspec.Struct`.

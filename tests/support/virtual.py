@@ -10,10 +10,8 @@ from asyncio.futures import wrap_future
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, wait
 from functools import wraps
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
-
-T = TypeVar("T")
 
 
 class _Selector(selectors.SelectSelector):
@@ -37,7 +35,9 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def time(self) -> float:
         return self._virtual.now
 
-    def run_in_executor(self, _: object, call: Callable[..., T], *args: object) -> asyncio.Task[T]:
+    def run_in_executor[T](
+        self, _: object, call: Callable[..., T], *args: object
+    ) -> asyncio.Task[T]:
         async def inline() -> T:
             return call(*args)
 
@@ -48,7 +48,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         self._virtual.now += seconds
 
 
-def _wrap_finished(outcome: Future[T]) -> asyncio.Future[T]:
+def _wrap_finished[T](outcome: Future[T]) -> asyncio.Future[T]:
     """Block the loop until a thread has set `outcome`, so that the clock cannot race with it.
 
     This happens in a task, because the caller may start the thread only after this call.
@@ -61,7 +61,7 @@ def _wrap_finished(outcome: Future[T]) -> asyncio.Future[T]:
     return asyncio.create_task(finish())
 
 
-def run(main: Coroutine[Any, Any, T]) -> T:
+def run[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine like `asyncio.run`, but in virtual time."""
     with (
         patch("asyncio.wrap_future", _wrap_finished),

@@ -19,7 +19,7 @@ RECORDS_MAX: Final = 200
 class DnsAnswer:
     """The response to a query for a service's name."""
 
-    def __init__(self, reply: "DNSRecord", a_record_limit: int, *, may_be_split: bool) -> None:
+    def __init__(self, reply: DNSRecord, a_record_limit: int, *, may_be_split: bool) -> None:
         """`may_be_split` says that a routing policy can give each response different instances."""
         self._reply, self._a_record_limit, self._may_be_split = reply, a_record_limit, may_be_split
         self.hosts: Final = frozenset(

@@ -149,7 +149,7 @@ def print_resolution(client: Client, args: Sequence[str], *, as_json: bool) -> b
     return bool(reply.rr or instances or routing or explained.has_query)
 
 
-def _explain(client: Client, name: Name | None, reply: "DNSRecord", settings: Json) -> Explained:
+def _explain(client: Client, name: Name | None, reply: DNSRecord, settings: Json) -> Explained:
     subject = name if isinstance(name, NodeName) else as_service(name)
     if subject is None:
         return Explained()
@@ -179,11 +179,11 @@ def _failure_notes(error: ApiError, datacenter: str | None, *, has_answer: bool)
         yield f"While {datacenter} is unreachable, the answer is stale: it is the last known one."
 
 
-def _address_type(reply: "DNSRecord") -> str:
+def _address_type(reply: DNSRecord) -> str:
     return _type_name(reply.q.qtype) if reply.q.qtype in (A, AAAA) else ""
 
 
-def _explain_query(client: Client, name: QueryName, reply: "DNSRecord") -> Explained:
+def _explain_query(client: Client, name: QueryName, reply: DNSRecord) -> Explained:
     verdicts = fetch_verdicts(client, name, _address_type(reply))
     if verdicts is None:
         has_query, note = describe_unexplained_query(client, name)
@@ -199,7 +199,7 @@ def _explain_query(client: Client, name: QueryName, reply: "DNSRecord") -> Expla
 
 
 def _explain_service(
-    client: Client, name: ServiceName, reply: "DNSRecord", settings: Json, datacenter: str | None
+    client: Client, name: ServiceName, reply: DNSRecord, settings: Json, datacenter: str | None
 ) -> Explained:
     """Explain a service's name. `datacenter` is the one in the name, unless it is the local one."""
     policy = _routing(client, name)
@@ -263,7 +263,7 @@ def _dns_address(urls: Sequence[str], api_host: str) -> tuple[str, int]:
     raise CommandError(f"The agent serves DNS only on loopback ({urls[0]}): run this on its host")
 
 
-def _query_dns(host: str, port: int, name: str, type_: str) -> "DNSRecord":
+def _query_dns(host: str, port: int, name: str, type_: str) -> DNSRecord:
     # Lazy import: shell completion also loads this module.
     from dnslib import QTYPE, DNSError, DNSLabel, DNSQuestion, DNSRecord
 
@@ -304,7 +304,7 @@ def _routing(client: Client, name: ServiceName) -> Json:
     policy = path_segment(".".join(filter(None, (name.tag, name.service))))
     try:
         return client.get(f"/v1/routing/{policy}", [("status", ""), ("instances", "")])
-    except (NotFoundError, ForbiddenError):
+    except NotFoundError, ForbiddenError:
         return None
 
 
@@ -330,9 +330,7 @@ def _existence_notes(
             yield from remote_instance_notes(client, service)
 
 
-def _node_notes(
-    client: Client, name: NodeName, reply: "DNSRecord", settings: Json
-) -> Iterator[str]:
+def _node_notes(client: Client, name: NodeName, reply: DNSRecord, settings: Json) -> Iterator[str]:
     """Yield why DNS does not find a node. Raise `ApiError` if its datacenter cannot be asked."""
     has_acls, is_missing = settings.get("ACLsEnabled"), reply.header.rcode == NXDOMAIN
     node = None
@@ -394,7 +392,7 @@ def _routing_notes(policy: Json, type_: int) -> Iterator[str]:
     yield from (f"Warning: {text}." for text in policy.get("Warnings", ()))
 
 
-def _cname_notes(reply: "DNSRecord", settings: Json) -> Iterator[str]:
+def _cname_notes(reply: DNSRecord, settings: Json) -> Iterator[str]:
     """Yield a note if the answer ends in a CNAME that the agent has no recursors to follow."""
     if reply.q.qtype not in (A, AAAA) or not reply.rr or settings["DNSRecursors"]:
         return

@@ -235,7 +235,7 @@ def _explain_dns_name(client: Client, name: str, parsed: ServiceName | QueryName
 def _explain_literal(client: Client, name: str, *, is_node: bool, is_service: bool) -> Json:
     try:
         return _fetch_explanation(client, name, is_node=is_node, is_service=is_service)
-    except (NotFoundError, ForbiddenError, CommandError):
+    except NotFoundError, ForbiddenError, CommandError:
         if not is_service:
             _reject_wan_member(client, name)
         if not is_node:

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from svcmesh.acl.join_tokens import JoinRole, agent_accessor
 from svcmesh.acl.records import ANONYMOUS
@@ -20,8 +20,6 @@ DISCOVERY_POLICY: Final = {
 }
 _STATUS_ERROR: Final = re.compile(r"^Unexpected response code: \d+ \((.+)\)", re.DOTALL)
 
-T = TypeVar("T")
-
 
 def bootstrap(agent: TemporaryAgent, state: State, *, is_primary: bool) -> dict[JoinRole, str]:
     """Make the datacenter ready for its agents. Return a join token for servers and for clients.
@@ -33,7 +31,7 @@ def bootstrap(agent: TemporaryAgent, state: State, *, is_primary: bool) -> dict[
     if not is_primary:
         advice = "Open ports 8300 and 8302 between the datacenters' servers, and try again."
 
-    def step(what: str, action: Callable[[Client], T], token: str = state.acl_secret) -> T:
+    def step[T](what: str, action: Callable[[Client], T], token: str = state.acl_secret) -> T:
         return run_step(agent, what, action, token=token, advice=advice)
 
     step("the new server", require_leader, token="")
@@ -60,7 +58,7 @@ def bootstrap(agent: TemporaryAgent, state: State, *, is_primary: bool) -> dict[
     return step("the join tokens", create_join_tokens)
 
 
-def run_step(
+def run_step[T](
     agent: TemporaryAgent, what: str, action: Callable[[Client], T], *, token: str, advice: str
 ) -> T:
     """Repeat `action` until the agent accepts it. `what` and `advice` are as in `keep_trying`."""

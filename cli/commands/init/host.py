@@ -122,7 +122,7 @@ class Host:
         """Return a file's content, or None if it does not exist."""
         try:
             return read_limited(path, CREDENTIAL_FILE)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
 
     def load_state(self) -> State | None:

@@ -16,7 +16,6 @@ from svcmesh.net.rpc import (
     Address,
     ErrorCode,
     OutgoingTlsPolicy,
-    Result,
     Rpc,
     RpcError,
     RpcPool,
@@ -124,7 +123,7 @@ def _context() -> ssl.SSLContext:
     return context
 
 
-def _call(server: Address, request: Rpc[Result], policy: OutgoingTlsPolicy) -> Result:
+def _call[Result](server: Address, request: Rpc[Result], policy: OutgoingTlsPolicy) -> Result:
     """Make one call on a new connection.
 
     Raises:

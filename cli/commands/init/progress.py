@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from ...errors import CommandError
 from ...output import echo
@@ -10,8 +10,6 @@ from ...output import echo
 WAIT_S: Final = 60.0
 QUIET_S: Final = 2.0
 """By default, reasons are not printed for this long, because a short wait is normal."""
-
-T = TypeVar("T")
 
 
 class NotYetError(Exception):
@@ -25,7 +23,7 @@ class NotYetError(Exception):
         self.what, self.advice = what, advice
 
 
-def keep_trying(
+def keep_trying[T](
     attempt: Callable[[], T],
     *,
     what: str,

@@ -3,7 +3,7 @@
 import json
 from base64 import b64encode
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from svcmesh.agent.enrollment.messages import Grant
 from svcmesh.config.values import Value
@@ -12,7 +12,7 @@ from svcmesh.lib.golang.formats import format_duration
 from .host import Host, Identity
 from .options import Options
 
-_Block: TypeAlias = dict[str, Any]  # values and nested blocks
+type _Block = dict[str, Any]  # values and nested blocks
 
 
 class _Literal(NamedTuple):

@@ -97,6 +97,6 @@ def is_running() -> bool:
     return Path("/run/systemd/system").is_dir()
 
 
-def systemctl(*arguments: str) -> "subprocess.CompletedProcess[str]":
+def systemctl(*arguments: str) -> subprocess.CompletedProcess[str]:
     command = ["systemctl", "--no-pager", *arguments]
     return subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603 -- fixed arguments

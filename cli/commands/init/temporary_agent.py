@@ -32,7 +32,7 @@ WITHHELD: Final = ("SVCMESH_JOIN_TOKEN", "NOTIFY_SOCKET")
 class TemporaryAgent:
     """A running agent whose only API is a Unix socket in a private directory."""
 
-    def __init__(self, process: "subprocess.Popen[bytes]", socket: Path, log: IO[bytes]) -> None:
+    def __init__(self, process: subprocess.Popen[bytes], socket: Path, log: IO[bytes]) -> None:
         self._process, self._socket, self._log = process, socket, log
 
     def client(self, token: str = "") -> Client:

@@ -170,7 +170,7 @@ class HostContext:
             if one.status is MemberStatus.ALIVE and is_server(one.tags) and "svcmesh" in one.tags
         )
 
-    def node_state(self) -> "NodeState | None":
+    def node_state(self) -> NodeState | None:
         """Return the local agent's services and checks, or None if a request fails.
 
         Services that have not reached the catalog are left out.
@@ -214,7 +214,7 @@ class HostContext:
                 "Tags"
             ]
             return CutoverState.unpack(tags.get(CUTOVER_TAG, ""))
-        except (ApiError, ValueError):
+        except ApiError, ValueError:
             return self._persisted_cutover_state()
 
     def _persisted_cutover_state(self) -> CutoverState:
@@ -263,7 +263,7 @@ class NodeState(NamedTuple):
     unprobed: frozenset[str] = frozenset()
     """IDs of checks that svcmesh has not run yet. Their status is still the one from Consul."""
 
-    def with_results(self, results: Mapping[str, str | None]) -> "NodeState":
+    def with_results(self, results: Mapping[str, str | None]) -> NodeState:
         """Return a copy in which each check is no healthier than its latest probe result.
 
         `failures_before_critical` and similar thresholds can keep a failed probe out of a check's
@@ -276,7 +276,7 @@ class NodeState(NamedTuple):
         unprobed = frozenset(name for name, result in results.items() if result is None)
         return self._replace(checks=checks, unprobed=unprobed)
 
-    def unconfirmed_in(self, later: "NodeState") -> list[str]:
+    def unconfirmed_in(self, later: NodeState) -> list[str]:
         """Describe the checks that were not critical, and that `later` has not probed yet.
 
         Their status in `later` is carried over from Consul, so it could still get worse.
@@ -287,13 +287,13 @@ class NodeState(NamedTuple):
             if name in later.unprobed and status is not HealthStatus.CRITICAL
         ]
 
-    def within(self, services: frozenset[str]) -> "NodeState":
+    def within(self, services: frozenset[str]) -> NodeState:
         """Return a copy that has only the services whose IDs are in `services`."""
         return self._replace(
             services={name: self.services[name] for name in self.services.keys() & services}
         )
 
-    def missing_in(self, later: "NodeState") -> list[str]:
+    def missing_in(self, later: NodeState) -> list[str]:
         """Describe the services and checks that are missing from `later`."""
         services = [
             f'service "{name}"' for name in sorted(self.services.keys() - later.services.keys())
@@ -302,7 +302,7 @@ class NodeState(NamedTuple):
             f'check "{name}"' for name in sorted(self.checks.keys() - later.checks.keys())
         ]
 
-    def moved_in(self, later: "NodeState") -> list[str]:
+    def moved_in(self, later: NodeState) -> list[str]:
         """Describe the services whose address, ports, socket or locality differ in `later`."""
         return [
             change
@@ -310,7 +310,7 @@ class NodeState(NamedTuple):
             for change in placement_changes(name, self.services[name], later.services[name])
         ]
 
-    def worse_in(self, later: "NodeState") -> list[str]:
+    def worse_in(self, later: NodeState) -> list[str]:
         """Describe the checks whose status is worse in `later`."""
         return [
             f'check "{name}" is {later.checks[name]}, and was {status}'
@@ -319,7 +319,7 @@ class NodeState(NamedTuple):
             if name in later.checks and _SEVERITY[later.checks[name]] > _SEVERITY[status]
         ]
 
-    def _new_output(self, later: "NodeState", check_id: str) -> str:
+    def _new_output(self, later: NodeState, check_id: str) -> str:
         output = later.outputs[check_id]
         return f": {' '.join(output.split())}" if output not in ("", self.outputs[check_id]) else ""
 

@@ -49,7 +49,7 @@ def check_rollback(context: HostContext) -> None:
         with as_owner_of(context.data_dir), tempfile.TemporaryDirectory() as copy:
             shutil.copyfile(context.data_dir / JOURNAL, Path(copy) / JOURNAL)
             persisted = _load_registrations(Path(copy))
-    except (OSError, StorageError):
+    except OSError, StorageError:
         return  # The rollback itself reports registrations that cannot be read.
     requests = changes_since(context.consul_on_disk(), persisted, now_utc=time.time())
     if found := [*rollback_blockers(requests, context.handover.consul_version)]:

@@ -167,5 +167,5 @@ def _read_manifest(path: Path) -> Manifest:
     """Read a manifest. An unreadable one lists nothing, so its backups are kept."""
     try:
         return msgspec.json.decode(read_limited(path, STATE_FILE), type=Manifest)
-    except (OSError, ValueError, msgspec.DecodeError):
+    except OSError, ValueError, msgspec.DecodeError:
         return Manifest()

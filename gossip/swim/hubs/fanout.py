@@ -9,11 +9,9 @@ from collections import deque
 from collections.abc import Callable
 from itertools import islice
 from math import inf
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from gossip.swim.hubs.topology import Topology
-
-T = TypeVar("T")
 
 RETAINED_S: Final = 10.0
 UPDATES_MAX: Final = 4096
@@ -22,7 +20,7 @@ BATCH_PACKETS: Final = 64
 PACKETS_PER_S: Final = 8000
 
 
-class Fanout(Generic[T]):
+class Fanout[T]:
     """Packs updates into packets of `room_bytes`, for each recipient in turn."""
 
     def __init__(self, topology: Topology, size_of: Callable[[T], int], *, room_bytes: int) -> None:

@@ -59,9 +59,9 @@ class EnrollmentCleanup:
 
     def __init__(
         self,
-        store: "ConsistentStore",
-        server: "StoreServer",
-        lan: "GossipPool",
+        store: ConsistentStore,
+        server: StoreServer,
+        lan: GossipPool,
         *,
         datacenter: str,
     ) -> None:

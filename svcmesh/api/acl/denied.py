@@ -97,7 +97,7 @@ def _current_token(records: AclComponent, accessor: str) -> tuple[Token | None, 
 
 
 def _merge(
-    reports: Mapping[str, "DenialReport"],
+    reports: Mapping[str, DenialReport],
 ) -> Generator[None, None, tuple[Denials, Mapping[str, Iterable[str]]]]:
     """Merge the agents' denial reports. Also return the reporting nodes for each token."""
     merged, nodes = Denials(lambda: 0.0), dict[str, dict[str, None]]()

@@ -1,7 +1,7 @@
 """Parsing and rendering of the policies, roles and identities linked to a role or token."""
 
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -14,9 +14,6 @@ from svcmesh.net.http.messages import ApiError
 from svcmesh.store.state.acl_component import AclComponent
 
 INVALID_NAME: Final = "has an invalid name. Only alphanumeric characters, '-' and '_' are allowed"
-
-K = TypeVar("K", Policy, Role)
-H = TypeVar("H", Role, Token)
 
 
 class Link(Struct, frozen=True):
@@ -54,7 +51,7 @@ def read_grants(fields: JsonFields, holder: str, *, is_local: bool = False) -> G
     )
 
 
-def with_grants(acls: AclComponent, holder: H, grants: Grants) -> H:
+def with_grants[H: (Role, Token)](acls: AclComponent, holder: H, grants: Grants) -> H:
     """Return a copy of a role or token with its links and identities replaced by `grants`.
 
     Raises:
@@ -68,7 +65,9 @@ def with_grants(acls: AclComponent, holder: H, grants: Grants) -> H:
     )
 
 
-def _find(acls: AclComponent, kind: type[K], links: Iterable[Link]) -> tuple[str, ...]:
+def _find[K: (Policy, Role)](
+    acls: AclComponent, kind: type[K], links: Iterable[Link]
+) -> tuple[str, ...]:
     found: dict[str, None] = {}
     name_of_kind = kind.__name__.lower()
     for link in links:

@@ -1,7 +1,5 @@
 """ACL checks for changes to local services and checks (`service:write` or `node:write`)."""
 
-from typing import TypeVar
-
 from msgspec.structs import replace
 
 from svcmesh.acl.authorizer import AccessLevel, Resource
@@ -10,8 +8,6 @@ from svcmesh.api.common.authorization import given_secret, require, require_all
 from svcmesh.api.components import Call
 from svcmesh.services.definitions.checks import Alias, CheckDefinition
 from svcmesh.services.definitions.services import ServiceDefinition
-
-D = TypeVar("D", ServiceDefinition, CheckDefinition)
 
 
 def require_service_write(
@@ -53,7 +49,7 @@ def require_check_write(call: Call, check_id: str, new: CheckDefinition | None =
         _require_alias_target_read(call, new)
 
 
-def with_token(call: Call, definition: D) -> D:
+def with_token[D: (ServiceDefinition, CheckDefinition)](call: Call, definition: D) -> D:
     """Return `definition` with the ACL token to store with it, which is usually none.
 
     A token is stored only if the upstream (Consul, in coexistence mode) needs it. The request's

@@ -29,7 +29,7 @@ async def query_explainer(call: Call, query: QueryRecord) -> DnsExplainer:
     if query.token and resolver is not None:
         try:
             authorizer = _without_denials((await resolve_query_token(query, resolver)).authorizer)
-        except (UnknownTokenError, AclUnavailableError):
+        except UnknownTokenError, AclUnavailableError:
             authorizer = None
         rules = replace(rules, authorizer=authorizer, credential="the prepared query's ACL token")
     return _explainer(call, rules)

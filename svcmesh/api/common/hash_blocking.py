@@ -8,7 +8,7 @@ import asyncio
 import zlib
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from svcmesh.acl.deferred_authorizer import IS_DECIDING, decided
 from svcmesh.api.common.authorization import reauthorize
@@ -17,8 +17,6 @@ from svcmesh.api.common.parameters import wait_options
 from svcmesh.api.components import Call, Handler
 from svcmesh.catalog.view.topics import CHECKS, INSTANCES, NODES
 from svcmesh.net.http.messages import Response
-
-T = TypeVar("T")
 
 POLL_INTERVAL_S: Final = 1.0
 SETTLE_S: Final = 0.1
@@ -64,7 +62,7 @@ def with_hash_blocking(
     return handle
 
 
-def _step(run: Callable[[Call], Awaitable[T]], call: Call) -> Awaitable[T]:
+def _step[T](run: Callable[[Call], Awaitable[T]], call: Call) -> Awaitable[T]:
     """Run one step of a query, and repeat only that step if it needs ACL decisions from Consul.
 
     Decisions expire while a query blocks, and repeating the whole request would restart its wait.

@@ -242,7 +242,7 @@ async def _key_of(call: Call, datacenter: str, secret: str) -> Key | None:
     if (resolver := call.components.acl_resolver) is not None:
         try:
             permissions = permissions_key((await resolver.find(secret)).authorizer)
-        except (UnknownTokenError, AclUnavailableError):
+        except UnknownTokenError, AclUnavailableError:
             # The token may be revoked or local to that datacenter.
             return None
     target = without_token(query_key_of(call.request)[0])

@@ -4,7 +4,7 @@ Also validates UUIDs and session IDs, with Consul's error messages.
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import quote
 
 from svcmesh.api.common.authorization import confirm_token, reauthorize, reauthorize_if_changed
@@ -17,8 +17,6 @@ from svcmesh.net.http.messages import ApiError
 from svcmesh.store.results import ConsistencyMode, ReadResult
 from svcmesh.store.state.reads import Query
 
-T = TypeVar("T")
-
 SERVER_HEADER: Final = "X-Svcmesh-Server"
 """Names the server that served a stale read."""
 
@@ -29,7 +27,7 @@ FROM_LEADER: Final = {"X-Consul-Effective-Consistency": "leader", **contact_head
 _MODES: Final = {"stale": ConsistencyMode.STALE, "consistent": ConsistencyMode.CONSISTENT}
 
 
-async def read_records(call: Call, read: Callable[..., Awaitable[T]]) -> T:
+async def read_records[T](call: Call, read: Callable[..., Awaitable[T]]) -> T:
     """Call `read` with the request's blocking parameters, and reauthorize after any wait.
 
     `read` may rely on the leader's lease, so a quorum confirms the leader first for `?consistent`.
@@ -62,7 +60,7 @@ def leader_headers(index: int) -> dict[str, str]:
     return {**FROM_LEADER, "X-Consul-Index": str(max(1, index))}
 
 
-async def query_store(call: Call, query: Query[T]) -> tuple[ReadResult[T], dict[str, str]]:
+async def query_store[T](call: Call, query: Query[T]) -> tuple[ReadResult[T], dict[str, str]]:
     """Run a store query with the request's consistency and blocking options.
 
     Return the result and the response headers.

@@ -26,7 +26,7 @@ def translated_answer(answer: PackedResponse) -> PackedResponse:
     is_gzipped = headers.get("Content-Encoding") == "gzip"
     try:
         value = orjson.loads(zlib.decompress(body, wbits=GZIP) if is_gzipped else body)
-    except (zlib.error, ValueError):
+    except zlib.error, ValueError:
         return answer
     plain_headers = {name: text for name, text in headers.items() if name != "Content-Encoding"}
     return replace(answer, headers=plain_headers, content=orjson.dumps(prefer_wan(value)))

@@ -105,7 +105,7 @@ class ExternalStorage:
                 for _ in self._steps:
                     pass
 
-    def _restore(self, saved: Transaction) -> Generator[None, None, None]:
+    def _restore(self, saved: Transaction) -> Generator[None]:
         if saved.rows:
             logger.info("external records on disk: %d", len(saved.rows))
         for origin, entries in saved.take_entries():

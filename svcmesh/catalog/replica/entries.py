@@ -61,7 +61,7 @@ class Entry(Struct, frozen=True, gc=False):
     None if its agent has not stated that, or `without_stated_requests` has cleared it.
     """
 
-    def received(self, now: float) -> "Entry":
+    def received(self, now: float) -> Entry:
         """Return the entry to store: a tombstone stamped with `now`, any other unchanged."""
         return self if self.raw is not None else replace(self, received_at=now)
 
@@ -73,7 +73,7 @@ class Entry(Struct, frozen=True, gc=False):
         return len(content) + len(id_) + len(node) + 32
 
 
-def entry_hashes(origin: Origin, entries: Iterable[Entry]) -> "array[int]":
+def entry_hashes(origin: Origin, entries: Iterable[Entry]) -> array[int]:
     """Return a 64-bit hash of each entry's origin, key, sequence number and body."""
     head = f"{origin.node_id}\0{origin.epoch}\0"
     prefix_hash = blake2b(head.encode("utf-8", "surrogateescape"), digest_size=8)

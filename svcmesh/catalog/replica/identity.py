@@ -50,7 +50,7 @@ class Bindings:
         self._is_shared = False
         """Whether the tables are shared with another instance and must be copied on write."""
 
-    def adopt(self, other: "Bindings") -> None:
+    def adopt(self, other: Bindings) -> None:
         """Share the member table of `other`, copy-on-write. Used by the simulator."""
         self._claims, self._claims_of = other._claims, other._claims_of
         self._by_name, self._by_id = other._by_name, other._by_id

@@ -79,7 +79,7 @@ class Table:
         self.clocks = array("Q", [0])
         self.hashes = array("Q", [0])
 
-    def copy(self) -> "Table":
+    def copy(self) -> Table:
         """Return an independent copy with the same row numbers."""
         other = Table(is_external=self._is_external)
         for name in self.__slots__:
@@ -165,7 +165,7 @@ class Table:
         self._take_slot(number)
         return number
 
-    def extend(self, entries: Sequence[Entry], hashes: "array[int]") -> range | None:
+    def extend(self, entries: Sequence[Entry], hashes: array[int]) -> range | None:
         """Add entries in bulk and return their row numbers.
 
         Returns None and changes nothing if they must be added individually, because a key may be a

@@ -34,7 +34,7 @@ class WaitingPages(Struct, frozen=True):
             for one in self.pages
         )
 
-    def with_page(self, page: Page, *, entries_max: int) -> "WaitingPages":
+    def with_page(self, page: Page, *, entries_max: int) -> WaitingPages:
         """Add a page. Beyond the limits, the last pages are left for anti-entropy to refetch."""
         pages = sorted([*self.pages, page], key=attrgetter("after"))
         if len(pages) > PAGES_MAX or _entry_count(pages) > entries_max:
@@ -45,7 +45,7 @@ class WaitingPages(Struct, frozen=True):
                 pages = [page]
         return WaitingPages(tuple(pages))
 
-    def beyond(self, through: int) -> "WaitingPages":
+    def beyond(self, through: int) -> WaitingPages:
         """Return the pages that a copy which is complete up to `through` still needs."""
         return WaitingPages(tuple(page for page in self.pages if page.through > through))
 

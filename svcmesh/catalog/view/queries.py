@@ -30,7 +30,7 @@ class QueryRow:
         """The lowercase name that the query claims; None if it is unnamed and not a template."""
         return self.record.name.lower() if self.record.name or self.is_template else None
 
-    def __lt__(self, other: "QueryRow") -> bool:
+    def __lt__(self, other: QueryRow) -> bool:
         """Return whether this query takes precedence over `other` in a name conflict."""
         return (self.record.claim, self.record.id) < (other.record.claim, other.record.id)
 

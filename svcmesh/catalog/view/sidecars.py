@@ -58,5 +58,5 @@ def _parse(proxy: str) -> _Proxy:
             and not upstream.get("Datacenter")
         ]
         return _Proxy(str(fields.get("DestinationServiceID", "")), tuple(upstreams))
-    except (ValueError, TypeError, KeyError, AttributeError):
+    except ValueError, TypeError, KeyError, AttributeError:
         return _Proxy()

@@ -46,5 +46,5 @@ def read_notice_untrusted(notice: bytes) -> Claimant | str:
     body = notice.removeprefix(REFUSAL_NOTICE)
     try:
         return msgspec.json.decode(body, type=Claimant)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return body.decode(errors="replace")

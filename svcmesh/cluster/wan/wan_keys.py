@@ -4,7 +4,7 @@ Otherwise, a key rotated from a client agent would remain in use between datacen
 """
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import Struct
 from msgspec.structs import astuple
@@ -59,7 +59,7 @@ class KeyChange(AuthorizedRpc[PackedKeyReport | None], frozen=True):
         return (RequiredAccess(Resource.KEYRING, access),)
 
 
-ChangeKeys: TypeAlias = Callable[[KeyChange], Awaitable[KeyReport | None]]
+type ChangeKeys = Callable[[KeyChange], Awaitable[KeyReport | None]]
 """Runs a keyring operation on all servers of all datacenters.
 
 Returns None if there is no WAN pool, or if `is_lans` is set and the WAN has its own key. Raises

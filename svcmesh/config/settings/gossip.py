@@ -60,9 +60,7 @@ class GossipWanConfig:
 # fmt: on
 
 
-def tuned(
-    profile: "SwimConfig", gossip: GossipLanConfig | GossipWanConfig, key: str
-) -> "SwimConfig":
+def tuned(profile: SwimConfig, gossip: GossipLanConfig | GossipWanConfig, key: str) -> SwimConfig:
     """Return `profile` with the settings in `gossip` applied. `key` names the block in errors.
 
     Raises:

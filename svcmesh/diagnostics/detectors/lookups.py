@@ -26,7 +26,7 @@ class LookupFacts(Struct, frozen=True):
     by_service: Mapping[str, Sequence[FailingClient]] = {}
 
     @staticmethod
-    def of(clients: Iterable[FailingClient], *, at_utc: float) -> "LookupFacts":
+    def of(clients: Iterable[FailingClient], *, at_utc: float) -> LookupFacts:
         by_service = defaultdict[str, list[FailingClient]](list)
         for client in clients:
             by_service[client.service].append(client)

@@ -9,7 +9,6 @@ from svcmesh.store.results import ConsistencyMode, ReadResult
 from svcmesh.store.state.intention_edits import IntentionEdit
 from svcmesh.store.state.key_edits import KeyEdit
 from svcmesh.store.state.reads import IntentionEdits, KvEdits, Query, may_read_intention
-from svcmesh.store.state.request import Result
 
 if TYPE_CHECKING:
     from svcmesh.store.store import ConsistentStore
@@ -26,7 +25,7 @@ class StoreEdits:
 
     def __init__(
         self,
-        store: "ConsistentStore",
+        store: ConsistentStore,
         authorizer: Authorizer,
         *,
         needs_key_list: Callable[[], bool],
@@ -65,5 +64,5 @@ class StoreEdits:
         )
         return found, result.index
 
-    async def _query(self, query: Query[Result]) -> ReadResult[Result]:
+    async def _query[Result](self, query: Query[Result]) -> ReadResult[Result]:
         return await self._store.service.query(query, mode=ConsistencyMode.STALE)

@@ -49,7 +49,7 @@ class AgentRows(Struct, frozen=True, gc=False):
     """When the last of those clients stops counting as asking."""
 
     @staticmethod
-    def of(snapshot: Snapshot, *, number: int, now: float, now_utc: int) -> "AgentRows":
+    def of(snapshot: Snapshot, *, number: int, now: float, now_utc: int) -> AgentRows:
         """Encode a snapshot that has all of an agent's rows."""
         packed = msgspec.msgpack.encode(snapshot.rows)
         failing = msgspec.msgpack.encode([*filter(_is_failing, snapshot.rows)])

@@ -78,7 +78,7 @@ class LookupRecorder:
             self.table_id, self.known_since_utc, [*self.table] if rows is None else rows
         )
 
-    def record(self, *, now_utc: int) -> Generator[None, None, None]:
+    def record(self, *, now_utc: int) -> Generator[None]:
         """Move the lookups counted since the last call into `table`, and expire old rows.
 
         The generator yields regularly, so that the caller can let other tasks run.
@@ -111,7 +111,7 @@ class LookupRecorder:
 
     def record_waiting(
         self, requests: Iterable[tuple[str, str]], *, now_utc: int
-    ) -> Generator[None, None, None]:
+    ) -> Generator[None]:
         """Renew the rows of open HTTP requests that wait for a failing name, without counting them.
 
         Each request is given as its target and its client's address.

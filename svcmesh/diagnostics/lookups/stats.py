@@ -9,7 +9,7 @@ from functools import partial
 from itertools import islice
 from math import inf
 from random import Random
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from svcmesh.acl.authorizer import Authorizer
 from svcmesh.catalog.readiness import Readiness
@@ -54,8 +54,6 @@ LAST_REPORT_S: Final = 0.5
 FAILING_TIMEOUT_S: Final = 1.0
 SERVERS_TRIED: Final = 2
 ID_BITS: Final = 31
-
-T = TypeVar("T")
 
 
 class LookupStats:
@@ -209,7 +207,7 @@ class LookupStats:
         until_at, departure = self._asked.get((name.name, name.service), (-inf, None))
         return departure if until_at > asyncio.get_running_loop().time() else None
 
-    async def _ask_server(self, request: Rpc[list[T]]) -> list[T]:
+    async def _ask_server[T](self, request: Rpc[list[T]]) -> list[T]:
         """Return the response of another server, or an empty list if there is none."""
         if self._is_paused():
             return []

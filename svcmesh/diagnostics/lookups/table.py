@@ -107,7 +107,7 @@ class Snapshot(Struct, array_like=True):
         return zlib.compress(msgspec.msgpack.encode(self), 1)
 
     @staticmethod
-    def unpack_untrusted(packed: bytes) -> "Snapshot":
+    def unpack_untrusted(packed: bytes) -> Snapshot:
         """Decode the result of `pack`. Raise DecodeError if it is malformed or too large."""
         decompressor = zlib.decompressobj()
         try:

@@ -75,7 +75,7 @@ class CatalogChanges:
             found += yield from self._of_service(dependency, is_own=False)
         return found
 
-    def _classify_instances(self) -> Generator[None, None, None]:
+    def _classify_instances(self) -> Generator[None]:
         # A flapping instance may be passing right now.
         named = {(cause.node.lower(), cause.service_id) for cause in self._problem.causes}
         for row in [*filter(self._filter.instances, self._view.service_rows(self._problem.name))]:

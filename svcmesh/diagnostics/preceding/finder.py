@@ -75,7 +75,7 @@ class PrecedingChanges:
         if incomplete and time.monotonic() >= self._retry_at.get(visibility, 0.0):
             try:
                 await _query(incomplete, store)
-            except (SvcmeshError, TimeoutError):
+            except SvcmeshError, TimeoutError:
                 self._retry_at[visibility] = time.monotonic() + RETRY_S
         return [
             (problem, () if entry is None else entry.ranked)
@@ -150,7 +150,7 @@ async def _query(entries: Sequence[_Entry], store: StoreEdits) -> None:
         keys = await store.keys(since_utc, until_utc, set[str]().union(*map(_terms, entries)))
         intentions, _ = await store.intentions(since_utc)
 
-    def distribute() -> Generator[None, None, None]:
+    def distribute() -> Generator[None]:
         changes = StoreChanges(keys, intentions)
         for entry in entries:
             yield

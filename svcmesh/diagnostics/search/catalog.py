@@ -73,7 +73,7 @@ class CatalogSearch:
         self._plain = tuple(map(SearchTerm, query.texts))
         """The terms exactly as typed, because a name can look like an address or port."""
 
-    def find(self, best: TopMatches[Found]) -> Generator[None, None, None]:
+    def find(self, best: TopMatches[Found]) -> Generator[None]:
         """Add every match in the catalog to `best`, yielding to the event loop regularly."""
         view = self._view
         for count, name in enumerate(tuple(view.service_tags())):
@@ -97,7 +97,7 @@ class CatalogSearch:
             if count % NAMES_PER_STEP == 0:
                 yield
 
-    def _search_node(self, node: NodeRow, best: TopMatches[Found]) -> Generator[None, None, None]:
+    def _search_node(self, node: NodeRow, best: TopMatches[Found]) -> Generator[None]:
         hit = self._rank(partial(_in_node, node))
         if hit is not None and self._result_filter.node(node.name):
             best.add("node", hit[0], node.name, partial(_node, node, hit[1]))

@@ -254,7 +254,7 @@ def stored_instance(record: ServiceRecord) -> Instance | None:
         return None
     try:
         return msgspec.json.decode(record.meta.get(META_KEY, ""), type=Instance)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         # An ordinary service was registered with a Eureka-style ID.
         return None
 

@@ -55,12 +55,12 @@ class Instance(NamedTuple):
     def is_failing(self) -> bool:
         return self.check.status == HealthStatus.CRITICAL and self.check.id == self.service.id
 
-    def withdrawn(self) -> "Instance":
+    def withdrawn(self) -> Instance:
         """Return this critical instance in maintenance mode, so that it is not an outage."""
         check_id = SERVICE_MAINTENANCE_PREFIX + self.service.id
         return Instance(self.service, replace(self.check, id=check_id, notes=self.check.output))
 
-    def after(self, old: "Instance | None") -> "Instance":
+    def after(self, old: Instance | None) -> Instance:
         """Return this instance as it replaces `old`. Terminating does not end a pod's failure."""
         if old is None or not old.is_failing or self.check.id == self.service.id:
             return self

@@ -43,7 +43,7 @@ RETRY_S: Final = 5.0
 """How often to look for room, which a reload or a local deregistration can make."""
 _TOO_LARGE: Final = f"the node's record limit of about {RECORDS_MAX // 2:,} instances is reached"
 
-Steps = Generator[None, None, None]
+Steps = Generator[None]
 
 
 def denial(resolver: AclResolver | None, name: str, *, was_allowed: bool) -> str:

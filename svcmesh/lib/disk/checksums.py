@@ -5,10 +5,8 @@ checksum's tag does not go unnoticed: a msgpack decoder rejects the bytes that r
 """
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 from zlib import crc32
-
-T = TypeVar("T")
 
 _TAG: Final = b"\ncrc32 "
 _TRAILER_BYTES: Final = len(_TAG) + 8
@@ -19,7 +17,7 @@ def with_checksum(content: bytes) -> bytes:
     return b"%s%s%08x" % (content, _TAG, crc32(content))
 
 
-def verified(parse: Callable[[bytes], T]) -> Callable[[bytes], T]:
+def verified[T](parse: Callable[[bytes], T]) -> Callable[[bytes], T]:
     """Return a parser for the output of `with_checksum`. It raises ValueError on a mismatch."""
 
     def verify_and_parse(raw: bytes) -> T:

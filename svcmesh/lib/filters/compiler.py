@@ -1,7 +1,7 @@
 """Compiles a filter expression against a schema into a predicate over rows."""
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, TypeVar, assert_never
+from typing import Any, Final, assert_never
 
 from svcmesh.lib.filters.errors import FilterError, FilterTooLargeError
 from svcmesh.lib.filters.parser import parse
@@ -28,7 +28,6 @@ REGEXES_MAX: Final = 16
 # Any: rows of whatever type the schema is for.
 RowPredicate = Callable[[Any], bool]
 
-_Value = TypeVar("_Value", int, bool)
 
 _NEGATED: Final = {
     Operator.NOT_EQUAL: Operator.EQUAL,
@@ -201,7 +200,7 @@ def _container_test(
             return None
 
 
-def _coerced(match: Match, parse_value: Callable[[str], _Value]) -> _Value:
+def _coerced[Value: (int, bool)](match: Match, parse_value: Callable[[str], Value]) -> Value:
     value = match.value or ""
     try:
         return parse_value(value)

@@ -46,20 +46,20 @@ class TextList(Struct, frozen=True):
 
 class ValueMap(Struct, frozen=True):
     read: Callable[[Any], Mapping[str, Any]]
-    of: "Field"
+    of: Field
     """The field type of the map's values. Its reader receives the entry's value."""
     keys: Callable[[Any], Iterable[str]] | None = None
     """Returns the keys that `in` and `is empty` operate on. None uses all keys of the map."""
 
 
 class Group(Struct, frozen=True):
-    fields: "Schema"
+    fields: Schema
     read: Read = itself
 
 
 class GroupList(Struct, frozen=True):
     read: Callable[[Any], Iterable[Any]]
-    fields: "Schema"
+    fields: Schema
 
 
 Field = Text | Number | Flag | TextList | ValueMap | Group | GroupList

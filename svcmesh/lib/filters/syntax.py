@@ -29,19 +29,19 @@ class Match(Struct, frozen=True):
 
 
 class Not(Struct, frozen=True):
-    operand: "Expression"
+    operand: Expression
 
 
 class AllOf(Struct, frozen=True):
     """Operands joined by `and`: two or more."""
 
-    operands: "tuple[Expression, ...]"
+    operands: tuple[Expression, ...]
 
 
 class AnyOf(Struct, frozen=True):
     """Operands joined by `or`: two or more."""
 
-    operands: "tuple[Expression, ...]"
+    operands: tuple[Expression, ...]
 
 
 Expression = Match | Not | AllOf | AnyOf

@@ -41,7 +41,7 @@ class _Item(Struct):
         """Format the item, padding its keys to `width` characters."""
         return f"{self.comments}{self.keys.ljust(width)} {self.value}{self.remark}".strip()
 
-    def is_line_after(self, other: "_Item") -> bool:
+    def is_line_after(self, other: _Item) -> bool:
         """Return whether this item directly follows `other` and both are one-line assignments."""
         is_field = all("\n" not in item.value and item.value[:1] == "=" for item in (self, other))
         return is_field and self.line == other.line + 1

@@ -9,7 +9,7 @@ import json
 import re
 from collections.abc import Callable, Mapping
 from functools import lru_cache
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
@@ -39,8 +39,6 @@ _WORD_START: Final = re.compile(r"(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
 
 KEY_CHARS_MAX: Final = 64
 """Longer keys cannot name a field, so they are not normalized or cached."""
-
-T = TypeVar("T", str, bool, int, float, list[object], dict[str, object])
 
 
 def json_kind(value: object) -> str:
@@ -282,12 +280,12 @@ class JsonFields:
         """Read a field that is an object whose values are arrays of strings."""
         return {name: self._strings(value, inner) for name, inner, value in self._entries(key)}
 
-    def nested(self, key: str) -> "JsonFields | None":
+    def nested(self, key: str) -> JsonFields | None:
         """Read a nested object. Return None if the field is absent or null."""
         value = self.raw(key)
         return None if value is None else JsonFields(value, self.options, at=self._path(key))
 
-    def nested_list(self, key: str) -> list["JsonFields | None"]:
+    def nested_list(self, key: str) -> list[JsonFields | None]:
         """Read a field that is an array of objects. Null elements are returned as None."""
         path = self._path(key)
         return [
@@ -295,7 +293,7 @@ class JsonFields:
             for item in self._items(key, "objects")
         ]
 
-    def nested_map(self, key: str) -> "dict[str, JsonFields]":
+    def nested_map(self, key: str) -> dict[str, JsonFields]:
         """Read a field that is an object whose values are objects."""
         return {
             name: JsonFields(value, self.options, at=self._path(inner))
@@ -330,7 +328,9 @@ class JsonFields:
         items = self._checked(value, list, "array of strings", path)
         return tuple(self._checked(item, str, "string", path) for item in items)
 
-    def _checked(self, value: object, wanted: type[T], expected: str, path: str) -> T:
+    def _checked[T: (str, bool, int, float, list[object], dict[str, object])](
+        self, value: object, wanted: type[T], expected: str, path: str
+    ) -> T:
         """Check the type of `value` and return it, or the zero value if it is null.
 
         `path` is relative to this object, and `expected` names the type in error messages.

@@ -8,14 +8,10 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from functools import lru_cache, wraps
 from math import inf
-from typing import Final, ParamSpec, TypeVar, cast
+from typing import Final, cast
 
 from msgspec import Struct
 from msgspec.structs import astuple
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
-P = ParamSpec("P")
 
 KEYS_MAX: Final = 256
 SHORT_KEY_BYTES_MAX: Final = 512
@@ -32,7 +28,7 @@ def text_size(key: object) -> int:
     return sum(map(text_size, key)) if isinstance(key, tuple) else 0
 
 
-def bounded_cache(size_max: int) -> Callable[[Callable[P, V]], Callable[P, V]]:
+def bounded_cache[V, **P](size_max: int) -> Callable[[Callable[P, V]], Callable[P, V]]:
     """Return an `lru_cache` decorator for a function whose arguments can be long text.
 
     The cache is emptied whenever the long arguments that it has stored exceed their limit.
@@ -57,7 +53,7 @@ def bounded_cache(size_max: int) -> Callable[[Callable[P, V]], Callable[P, V]]:
     return decorate
 
 
-class BoundedDict(OrderedDict[K, V]):
+class BoundedDict[K: Hashable, V](OrderedDict[K, V]):
     """A dictionary that evicts the least recently set entry when it exceeds its size limit."""
 
     def __init__(self, size_max: int) -> None:

@@ -22,7 +22,7 @@ def invoke_callback(done: Done, outcome: object) -> None:
         logger.exception("unexpected error in a completion callback")
 
 
-def resolve_future(future: "asyncio.Future[Any]", outcome: object) -> None:
+def resolve_future(future: asyncio.Future[Any], outcome: object) -> None:
     """Complete a future with a result or an exception, unless the future is already done."""
     if future.done():
         return
@@ -32,13 +32,13 @@ def resolve_future(future: "asyncio.Future[Any]", outcome: object) -> None:
         future.set_result(outcome)
 
 
-def retrieve_exception(future: "asyncio.Future[Any]") -> None:
+def retrieve_exception(future: asyncio.Future[Any]) -> None:
     """Mark a finished future's exception as retrieved, so that asyncio does not log it."""
     if not future.cancelled():
         future.exception()
 
 
-def callback_to_future(start: Callable[[Done], None]) -> "asyncio.Future[Any]":
+def callback_to_future(start: Callable[[Done], None]) -> asyncio.Future[Any]:
     """Start a callback-based operation and return a future for its outcome."""
     future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
     start(lambda outcome: resolve_future(future, outcome))

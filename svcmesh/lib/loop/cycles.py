@@ -9,19 +9,15 @@ import traceback
 from asyncio import BaseEventLoop, selector_events
 from collections.abc import Awaitable, Callable
 from functools import cache, wraps
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from svcmesh.errors import SvcmeshError
-
-E = TypeVar("E", bound=BaseException)
-P = ParamSpec("P")
-T = TypeVar("T")
 
 EXPECTED_ERRORS: Final = (SvcmeshError, OSError)
 """The errors that show no bug, and so need no traceback. `OSError` includes `TimeoutError`."""
 
 
-def without_tracebacks(error: E) -> E:
+def without_tracebacks[E: BaseException](error: E) -> E:
     """Remove the tracebacks of an error and its causes, if it is expected, and return it."""
     chain: list[BaseException] = [error] if isinstance(error, EXPECTED_ERRORS) else []
     for link in chain:
@@ -55,7 +51,7 @@ def prevent_asyncio_cycles() -> None:
     transport_type._call_connection_lost = release
 
 
-def _clearing_frames(connect: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
+def _clearing_frames[**P, T](connect: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
     """Wrap `connect`, so that its errors keep their tracebacks but not its local variables."""
 
     @wraps(connect)

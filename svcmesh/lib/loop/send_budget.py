@@ -15,7 +15,7 @@ class SendBudget(Struct):
     updated_at: float
 
     @classmethod
-    def full(cls, rate_per_s: float, burst: float, *, now: float) -> "SendBudget":
+    def full(cls, rate_per_s: float, burst: float, *, now: float) -> SendBudget:
         """Return a bucket that starts with `burst` tokens."""
         return cls(rate_per_s, burst, burst, now)
 

@@ -7,18 +7,16 @@ The state may change between steps, but the result still reflects a single point
 from collections.abc import Callable, Generator, Iterable, Sequence
 from heapq import merge
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
-T = TypeVar("T")
-
-Steps = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 
 SORTED_PER_STEP: Final = 2000
 MERGED_PER_STEP: Final = 500
 FILTERED_PER_STEP: Final = 100
 
 
-def run_to_completion(steps: "Steps[T]") -> T:
+def run_to_completion[T](steps: Steps[T]) -> T:
     """Run all steps without pausing, and return the result."""
     while True:
         try:
@@ -41,7 +39,7 @@ def sort_in_steps(texts: Iterable[str]) -> Steps[list[str]]:
     return found
 
 
-def filter_in_steps(rows: Sequence[T], keep: Callable[[T], bool]) -> Steps[list[T]]:
+def filter_in_steps[T](rows: Sequence[T], keep: Callable[[T], bool]) -> Steps[list[T]]:
     """Return the rows that `keep` accepts, incrementally."""
     found: list[T] = []
     for start in range(0, len(rows), FILTERED_PER_STEP):

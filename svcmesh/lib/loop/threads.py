@@ -17,9 +17,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from importlib import import_module
 from queue import SimpleQueue
-from typing import Any, Final, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Final
 
 SLOW_STEP_S: Final = 0.08
 """A step of a few milliseconds takes this long only in a process that is short of CPU time."""
@@ -47,7 +45,7 @@ def starting_thread() -> Iterator[None]:
         raise ThreadLimitError from error
 
 
-async def in_thread(call: Callable[[], T]) -> T:
+async def in_thread[T](call: Callable[[], T]) -> T:
     """Run `call` in a new daemon thread, and return its result or raise its exception.
 
     If the caller is canceled, the thread keeps running and its result is discarded.
@@ -66,7 +64,7 @@ class WorkerThread:
         self._name = name
         self._jobs: SimpleQueue[Callable[[], None] | None] | None = None
 
-    async def run(self, call: Callable[[], T]) -> T:
+    async def run[T](self, call: Callable[[], T]) -> T:
         """Return the result of `call`, or raise its exception.
 
         If the caller is canceled, `call` still runs and its result is discarded.
@@ -107,7 +105,7 @@ class ThreadPacer:
         self._began_at = time.monotonic()
 
 
-def prefetch(values: Iterator[T]) -> Iterator[T]:
+def prefetch[T](values: Iterator[T]) -> Iterator[T]:
     """Yield `values`, computing each next value in a thread while the caller uses the current one.
 
     No value may be None. This helps with work that releases the GIL, such as decompression.
@@ -129,7 +127,7 @@ def _start_thread(job: Callable[[], None]) -> None:
         threading.Thread(target=job, name="in_thread", daemon=True).start()
 
 
-async def _run_with(start: Callable[[Callable[[], None]], None], call: Callable[[], T]) -> T:
+async def _run_with[T](start: Callable[[Callable[[], None]], None], call: Callable[[], T]) -> T:
     job, outcome = _make_job(call)
     # Wrap it first: with a finished future, Python 3.14 would not yield to the event loop.
     result = asyncio.wrap_future(outcome)
@@ -137,7 +135,7 @@ async def _run_with(start: Callable[[Callable[[], None]], None], call: Callable[
     return await result
 
 
-def _make_job(call: Callable[[], T]) -> tuple[Callable[[], None], Future[T]]:
+def _make_job[T](call: Callable[[], T]) -> tuple[Callable[[], None], Future[T]]:
     """Return a function that runs `call`, and the future that receives the outcome."""
     outcome: Future[T] = Future()
     outcome.set_running_or_notify_cancel()

@@ -8,10 +8,8 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from time import perf_counter
-from typing import Final, TypeVar
+from typing import Final
 from weakref import WeakKeyDictionary
-
-T = TypeVar("T")
 
 SLICE_S: Final = 0.004
 """How long a computation may run before the event loop polls its sockets."""
@@ -35,7 +33,7 @@ class _SliceScheduler:
         self._hold_for_iteration()
         return True
 
-    def wait(self) -> "asyncio.Future[None]":
+    def wait(self) -> asyncio.Future[None]:
         """Return a future that completes when the caller is granted a slice."""
         turn = self._loop.create_future()
         self._waiting.append(turn)
@@ -97,7 +95,7 @@ class TimeSlicer:
         self._ends_at = perf_counter() + SLICE_S
 
 
-def try_run_inline(steps: Generator[None, None, T]) -> T | None:
+def try_run_inline[T](steps: Generator[None, None, T]) -> T | None:
     """Run a generator for at most one time slice, and return its result if it finishes.
 
     Return None if it has not finished. The caller can then continue it with `run_sliced`.
@@ -113,7 +111,7 @@ def try_run_inline(steps: Generator[None, None, T]) -> T | None:
             return None
 
 
-async def run_sliced(
+async def run_sliced[T](
     steps: Generator[None, None, T], *, before: Callable[[], Awaitable[None]] | None = None
 ) -> T:
     """Run a generator to completion in time slices, and return its result.
@@ -135,7 +133,7 @@ async def run_sliced(
                 await before()
 
 
-async def collect(values: Iterable[T], keep: Callable[[T], bool] | None = None) -> list[T]:
+async def collect[T](values: Iterable[T], keep: Callable[[T], bool] | None = None) -> list[T]:
     """Build a list from `values` in time slices, including only those that `keep` accepts."""
     collected, slicer = list[T](), TimeSlicer()
     for value in values:

@@ -2,12 +2,9 @@
 
 from collections.abc import Callable, Hashable, Iterable
 from functools import partial
-from typing import Generic, TypeVar
-
-Topic = TypeVar("Topic", bound=Hashable)
 
 
-class Watch(Generic[Topic]):
+class Watch[Topic: Hashable]:
     """A registered callback, `on_change`, that is called once when any of `topics` changes."""
 
     __slots__ = ("on_change", "topics")
@@ -16,7 +13,7 @@ class Watch(Generic[Topic]):
         self.topics, self.on_change = topics, on_change
 
 
-class WatchRegistry(Generic[Topic]):
+class WatchRegistry[Topic: Hashable]:
     """One-shot watches, indexed by topic. A watch is removed when it fires or is canceled."""
 
     __slots__ = ("_by_topic", "_waiting")

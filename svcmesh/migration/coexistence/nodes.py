@@ -29,7 +29,7 @@ RETRY_S: Final = 2.0
 class _WatchedNode(Struct, eq=False):
     """A node that at least one alias check watches."""
 
-    task: "asyncio.Task[None] | None" = None
+    task: asyncio.Task[None] | None = None
     is_known: bool = False
     found: NodeChecks | None = None
     """The node's checks, or None if the node does not exist."""
@@ -122,7 +122,7 @@ class CoexistenceNodes:
                     wait_s=WAIT_S,
                 )
                 found = node_checks_untrusted(response.body)
-            except (NoPathError, UnreachableError, DecodeError):
+            except NoPathError, UnreachableError, DecodeError:
                 await asyncio.sleep(RETRY_S)
                 continue
             index = index_of(response)

@@ -222,7 +222,7 @@ class ConsulCluster:
         agent_self = (await self.get("/v1/agent/self", at=node)).value
         try:
             return int(agent_self["Stats"]["raft"]["last_log_term"])
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             raise ConsulError(f"Consul server {node} did not report its last Raft term") from None
 
     async def get(self, path: str, *flags: str, at: str = "") -> ReadResult:
@@ -334,7 +334,7 @@ async def _is_connection_refused(address: ConsulAddress) -> bool:
             _, writer = await asyncio.open_connection(address.host, address.port)
     except ConnectionRefusedError:
         return True
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return False
     writer.close()
     return False

@@ -26,7 +26,6 @@ from svcmesh.store.results import NoLeaderError, result_of
 from svcmesh.store.server.server import StoreServer
 from svcmesh.store.state.commands import Command, CutoverSet
 from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
-from svcmesh.store.state.request import Result
 
 logger = logging.getLogger("store")
 
@@ -151,6 +150,6 @@ class CutoverLog:
         if not has_moved:
             raise SvcmeshError(f"{attempt.failure}. {attempt.direction.stays}")
 
-    async def propose(self, command: Command[Result]) -> Result:
+    async def propose[Result](self, command: Command[Result]) -> Result:
         """Commit a command on this server as leader, without forwarding, and return its result."""
         return result_of(command, await self._server.commands.propose(command))

@@ -70,7 +70,7 @@ class RollbackRecords(Struct, frozen=True):
         return msgspec.msgpack.encode(self)
 
     @classmethod
-    def unpack(cls, packed: bytes) -> "RollbackRecords":
+    def unpack(cls, packed: bytes) -> RollbackRecords:
         """Decode the result of `pack`.
 
         Raises:

@@ -15,7 +15,7 @@ from svcmesh.errors import SvcmeshError
 from svcmesh.migration.cutover.coordinator import CutoverCoordinator
 from svcmesh.migration.cutover.request import CutoverRequest, CutoverStatus
 from svcmesh.migration.cutover.rollback_transfer import RollbackState
-from svcmesh.net.rpc import AllowedCallers, ErrorCode, Result, Rpc, RpcError, RpcMethods
+from svcmesh.net.rpc import AllowedCallers, ErrorCode, Rpc, RpcError, RpcMethods
 from svcmesh.net.rpc.bodies import read_untrusted
 from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc, hops_of
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
@@ -41,7 +41,7 @@ class Host(Struct, frozen=True):
     """The version of the rollback state that the host has on disk."""
 
 
-class _CoordinatorRpc(Rpc[Result], frozen=True):
+class _CoordinatorRpc[Result](Rpc[Result], frozen=True):
     """A request to the leader's coordinator. Its tag tells it from others of the same method."""
 
     async def run(self, coordinator: CutoverCoordinator) -> Result:
@@ -85,7 +85,7 @@ class FollowProgress(ProgressRpc, frozen=True, tag="follow"):
         return await _next_progress(report, 0 if report.is_inherited else seen)
 
 
-class RollbackRpc(AuthorizedRpc[Result], _CoordinatorRpc[Result], frozen=True):
+class RollbackRpc[Result](AuthorizedRpc[Result], _CoordinatorRpc[Result], frozen=True):
     """A step of a rollback, which requires `acl:write`."""
 
     METHOD = "store.return"
@@ -196,11 +196,11 @@ class CutoverRpc:
         """
         return await self._call_leader(ReadRollbackState((version, offset), hops=0))
 
-    async def _call_leader(self, request: _CoordinatorRpc[Result]) -> Result:
+    async def _call_leader[Result](self, request: _CoordinatorRpc[Result]) -> Result:
         # Wait for a leader, because a rollback may begin with a leadership transfer.
         return await self._leader_wait.retry(partial(self._serve_or_forward, request))
 
-    async def _serve_or_forward(self, request: _CoordinatorRpc[Result]) -> Result:
+    async def _serve_or_forward[Result](self, request: _CoordinatorRpc[Result]) -> Result:
         """Serve the call if this server is the leader, and otherwise forward it."""
         coordinator = self._coordinator
         try:
@@ -213,7 +213,7 @@ class CutoverRpc:
                 raise
         return await self._forwarder.call(request, timeout_s=TIMEOUT_S, is_write=True)
 
-    async def _handle(self, request: _CoordinatorRpc[Result], _: float) -> Result:
+    async def _handle[Result](self, request: _CoordinatorRpc[Result], _: float) -> Result:
         try:
             return await for_rpc(self._serve_or_forward(request))
         except RpcError:

@@ -21,7 +21,7 @@ def fastest() -> Crc64:
         import _lzma
 
         found = ctypes.CDLL(_lzma.__file__).lzma_crc64
-    except (ImportError, OSError, AttributeError):
+    except ImportError, OSError, AttributeError:
         return pure_python()
     found.restype = ctypes.c_uint64
     found.argtypes = [ctypes.c_char_p, ctypes.c_size_t, ctypes.c_uint64]

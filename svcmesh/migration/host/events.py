@@ -20,7 +20,7 @@ confirms them.
 """
 
 from enum import StrEnum
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 from msgspec import Struct
@@ -64,15 +64,12 @@ class HostEvent(Struct, frozen=True):
     """The node name of the Consul server."""
 
 
-T = TypeVar("T", StoreEvent, HostEvent)
-
-
 def pack(event: StoreEvent | HostEvent) -> bytes:
     """Encode an event payload as JSON."""
     return msgspec.json.encode(event)
 
 
-def unpack_untrusted(payload: bytes, event_type: type[T]) -> T:
+def unpack_untrusted[T: (StoreEvent, HostEvent)](payload: bytes, event_type: type[T]) -> T:
     """Decode an event payload, which any member of the gossip pool may have sent.
 
     Raises:

@@ -238,7 +238,7 @@ class Handover:
 
 
 @contextmanager
-def writing_under(directory: Path, owned: Path) -> Generator[None, None, None]:
+def writing_under(directory: Path, owned: Path) -> Generator[None]:
     """Run writes under `directory` as the owner of the path `owned`.
 
     Raises:
@@ -252,7 +252,7 @@ def writing_under(directory: Path, owned: Path) -> Generator[None, None, None]:
 
 
 @contextmanager
-def as_owner_of(path: Path) -> Generator[None, None, None]:
+def as_owner_of(path: Path) -> Generator[None]:
     """Temporarily switch to the user and group that own `path`, if running as root.
 
     The switch affects the whole process. An agent never switches, because it owns the path.

@@ -147,5 +147,5 @@ def _written_config(given: Fields) -> str:
     """
     try:
         return parse_config(given).public_json
-    except (SvcmeshError, TypeError):
+    except SvcmeshError, TypeError:
         return ""

@@ -97,6 +97,6 @@ def config_kind(value: Any) -> str:  # noqa: ANN401 -- not yet validated
     try:
         unpacker.feed(value)
         kind = decode_strings(unpacker.unpack())
-    except (ValueError, TypeError, msgpack.UnpackException):
+    except ValueError, TypeError, msgpack.UnpackException:
         return "unknown"
     return kind if isinstance(kind, str) and kind.isprintable() else "unknown"

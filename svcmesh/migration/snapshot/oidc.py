@@ -119,7 +119,7 @@ def advice(method: AuthMethod) -> str:
 def _may_hold_without(selector: str) -> bool:
     try:
         return _is_met(parse(selector), wanted=True)
-    except (FilterError, GoRegexError):
+    except FilterError, GoRegexError:
         return True
 
 

@@ -82,7 +82,7 @@ class _Group(Struct, eq=False):
 
     query_key: QueryKey
     topics: Topics
-    on_empty: Callable[["_Group"], None]
+    on_empty: Callable[[_Group], None]
     """Called if the last waiter leaves before the watch fires."""
     waiters: dict[Waiter, None] = field(default_factory=dict)
     cancel: Callable[[], object] | None = None

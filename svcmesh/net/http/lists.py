@@ -76,7 +76,7 @@ class RowJsonCache:
         self._rendered: dict[Render, _Rendered] = {}
         self._repeats = RepeatFilter(bytes_max)
 
-    def if_repeated(self, source: Hashable, row_count: int) -> "RowJsonCache | None":
+    def if_repeated(self, source: Hashable, row_count: int) -> RowJsonCache | None:
         """Record a read of the list `source`. Return this cache if it was also read recently."""
         is_repeated = row_count > 0 and self._repeats.note(source, row_count * ROW_BYTES_MIN)
         return self if is_repeated else None

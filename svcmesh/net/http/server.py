@@ -125,7 +125,7 @@ class HttpServer:
                 self._listeners.append(listener)
                 if isinstance(address, TcpAddress):
                     bound.append(listener.listening.getsockname()[:2])
-        except (OSError, ConfigError):
+        except OSError, ConfigError:
             await self.close()
             raise
         return bound

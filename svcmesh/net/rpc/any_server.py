@@ -11,11 +11,10 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.tasks import cancel_and_wait
-from svcmesh.net.rpc.declarations import Address, Result, Rpc
+from svcmesh.net.rpc.declarations import Address, Rpc
 from svcmesh.net.rpc.errors import (
     ErrorCode,
     RpcClosedError,
@@ -25,14 +24,12 @@ from svcmesh.net.rpc.errors import (
 )
 from svcmesh.net.rpc.pool import RpcPool
 
-T = TypeVar("T")
-
 
 def _is_refusal(error: RpcError) -> bool:
     return error.code == ErrorCode.REFUSED
 
 
-async def call_any(
+async def call_any[Result](
     pool: RpcPool,
     servers: Sequence[Address],
     request: Rpc[Result],
@@ -46,7 +43,7 @@ async def call_any(
     )
 
 
-async def ask_any(
+async def ask_any[T](
     pool: RpcPool,
     servers: Sequence[Address],
     ask: Callable[[Address], Awaitable[T]],

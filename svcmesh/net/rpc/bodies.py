@@ -2,13 +2,11 @@
 
 from collections.abc import Callable
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from svcmesh.errors import DecodeError
-
-T = TypeVar("T")
 
 
 @cache
@@ -35,7 +33,7 @@ def read_untrusted(body: object, form: Any, reason: str) -> Any:  # noqa: ANN401
         raise DecodeError(reason, str(error).replace("`$[0]", "`$")) from error
 
 
-def decode_untrusted(decode: Callable[[Any], T], data: object, reason: str) -> T:
+def decode_untrusted[T](decode: Callable[[Any], T], data: object, reason: str) -> T:
     """Return `decode(data)`, where `decode` is the method of a msgspec decoder.
 
     Raises:

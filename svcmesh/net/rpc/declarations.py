@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from enum import Enum, auto
 from functools import cache
 from types import NoneType
-from typing import Any, ClassVar, Generic, Self, TypeVar, get_args
+from typing import Any, ClassVar, Self, get_args
 
 from msgspec import Struct
 from msgspec.structs import astuple
@@ -18,12 +18,10 @@ from svcmesh.net.rpc.bodies import read_untrusted
 from svcmesh.net.rpc.errors import ErrorCode, RpcError
 from svcmesh.net.rpc.frames import Body
 
-Result = TypeVar("Result")
-
 Address = tuple[str, int]
 """Host and port."""
 
-Reply = Callable[[Result | RpcError], None]
+type Reply[Result] = Callable[[Result | RpcError], None]
 """Sends the response or the error of a call that is handled without a task."""
 
 
@@ -95,7 +93,7 @@ class Notification(RpcMessage, frozen=True):
         return {cls.METHOD: RpcMethod(cls, handler)}
 
 
-class Rpc(RpcMessage, Generic[Result], frozen=True):
+class Rpc[Result](RpcMessage, frozen=True):
     """A request, with the type of its response. `RpcPool.call` sends it.
 
     The response is validated against that type. Declare the rows of a large one as `Any`, which is

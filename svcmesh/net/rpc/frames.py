@@ -215,7 +215,7 @@ def unpack_incrementally(frame: bytes | bytearray) -> Generator[None, None, Body
     unpacker.feed(frame)
     try:
         return (yield from _unpack_next(unpacker, frame))
-    except (ValueError, TypeError, LookupError, RecursionError, msgpack.UnpackException):
+    except ValueError, TypeError, LookupError, RecursionError, msgpack.UnpackException:
         raise FrameError("frame-unreadable") from None
 
 

@@ -197,7 +197,7 @@ class ServedCalls:
         self._counters[f"failed.{kind}"] += 1
         logger.exception("unexpected error in an RPC %s handler", kind)
 
-    def _on_task_done(self, key: str, task: "asyncio.Task[None]") -> None:
+    def _on_task_done(self, key: str, task: asyncio.Task[None]) -> None:
         if self._tasks_by_id.get(key) is task:
             del self._tasks_by_id[key]
         self._working.discard(task)

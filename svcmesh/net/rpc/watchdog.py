@@ -20,16 +20,14 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.loop.tasks import SharedTasks, cancel_and_wait
-from svcmesh.net.rpc.declarations import Address, Result, Rpc
+from svcmesh.net.rpc.declarations import Address, Rpc
 from svcmesh.net.rpc.errors import RpcError, RpcTimeoutError
 from svcmesh.net.rpc.token_context import TOKEN
-
-T = TypeVar("T")
 
 CHECK_S: Final = 0.2
 PING_TIMEOUT_S: Final = 2.0
@@ -48,7 +46,9 @@ class Ping(Rpc[None], frozen=True):
 class Connections(Protocol):
     """The part of `RpcPool` with which the watchdog pings servers."""
 
-    async def call(self, to: Address, request: Rpc[Result], *, timeout_s: float) -> Result: ...
+    async def call[Result](
+        self, to: Address, request: Rpc[Result], *, timeout_s: float
+    ) -> Result: ...
 
     def received_bytes(self, to: Address) -> int: ...
 
@@ -106,7 +106,7 @@ class Watchdog:
         watches[key] = on_silence
         return partial(watches.pop, key)
 
-    async def wait(
+    async def wait[T](
         self, server: Address, call: Awaitable[T], on_silence: OnSilence | None = None
     ) -> T:
         """Await a call to `server`, checking in the meantime that the server still responds.
@@ -120,7 +120,7 @@ class Watchdog:
         finally:
             end_watch()
 
-    async def wait_if_responsive(
+    async def wait_if_responsive[T](
         self, server: Address, call: Awaitable[T], *, grace_s: float = 0.0
     ) -> T:
         """Like `wait`, but cancel the call once the server is unresponsive.

@@ -64,7 +64,7 @@ class ClientCa:
         """
         try:
             key = serialization.load_der_public_key(public_key)
-        except (ValueError, UnsupportedAlgorithm):
+        except ValueError, UnsupportedAlgorithm:
             key = None
         if not (isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, ec.SECP256R1)):
             raise CertificateError("public key: expected ECDSA P-256 in DER format")

@@ -470,7 +470,7 @@ def _certificates(tls: TlsProfile, own: bytes, authorities: Sequence[bytes]) -> 
     try:
         san = chain[0].extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         names = tuple(name.lower() for name in san.get_values_for_type(x509.DNSName))
-    except (x509.ExtensionNotFound, x509.DuplicateExtension, ValueError):
+    except x509.ExtensionNotFound, x509.DuplicateExtension, ValueError:
         names = ()
 
     def summarize(path: str, cert: x509.Certificate) -> Certificate:

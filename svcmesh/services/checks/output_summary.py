@@ -102,7 +102,7 @@ def normalize_cause(text: str) -> str:
 def _json_parts(text: str) -> list[str]:
     try:
         value, _ = json.JSONDecoder().raw_decode(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return [message.replace('\\"', '"') for message in _TRUNCATED_MESSAGE.findall(text)]
     return list(_unhealthy_components(value, "", _DEPTH_MAX))
 

@@ -87,7 +87,7 @@ class ServiceDefinition(Struct, frozen=True):
         """The service name, which all instances share."""
         return self.record.name
 
-    def without_tokens(self) -> "ServiceDefinition":
+    def without_tokens(self) -> ServiceDefinition:
         """Return a copy without an ACL token of its own, of its checks or of its sidecar."""
         checks = tuple(check.without_tokens() for check in self.checks)
         return replace(self, token="", checks=checks, drops_sidecar_tokens=bool(self.sidecar))

@@ -90,7 +90,7 @@ class WatchDefinition(Struct, frozen=True):
     """A validated entry of the agent's `watches` setting."""
 
     type: str
-    request: "WatchRequest"
+    request: WatchRequest
     handler: ScriptHandler | HttpHandler
 
 

@@ -28,7 +28,7 @@ def parse_address(address: str, network: str = "tcp") -> tuple[str, int]:
     if not re.fullmatch(r"\+?[0-9]+", port):
         try:
             return host, socket.getservbyname(port.lower())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             raise ProbeError(f"dial {network}: lookup {network}/{port}: unknown port") from None
     digits = port.lstrip("+0") or "0"
     if len(digits) > 5 or int(digits) > 65535:

@@ -8,7 +8,7 @@ import socket
 import ssl
 from collections.abc import Callable
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from svcmesh.lib.golang.formats import join_host_port, os_reason
 from svcmesh.lib.loop.threads import in_thread
@@ -18,8 +18,6 @@ from svcmesh.services.probes.errors import ProbeError
 from svcmesh.services.probes.lookups import Lookups
 from svcmesh.services.probes.racing import connect_first, dial_error, socket_address
 from svcmesh.services.probes.unfinished import UnfinishedCommands
-
-P = TypeVar("P", bound=asyncio.BaseProtocol)
 
 
 class TlsOptions(Protocol):
@@ -53,7 +51,7 @@ class Dialer:
         """Cancel pending host name lookups."""
         self._lookups.close()
 
-    async def connect(
+    async def connect[P: asyncio.BaseProtocol](
         self,
         protocol: Callable[[], P],
         address: str,

@@ -24,7 +24,7 @@ class ProbeResult(Struct, frozen=True):
 class ProbeContext(NamedTuple):
     """The dialer and limits for one probe run."""
 
-    dialer: "Dialer"
+    dialer: Dialer
     output_bytes_max: int
     """Limit on the output. Longer output is truncated from the start."""
     timeout_s: float

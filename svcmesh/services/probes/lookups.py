@@ -13,7 +13,7 @@ from functools import partial
 from ipaddress import ip_address
 from math import inf
 from pathlib import Path
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from svcmesh.lib.files import SYSTEM_FILE, read_limited
 from svcmesh.lib.loop.tasks import detach
@@ -32,7 +32,6 @@ CONCURRENT_LOOKUPS_MAX: Final = 128
 HOSTS_FILE: Final = Path("/etc/hosts")
 
 Addresses = list[str]
-T = TypeVar("T")
 
 
 class Lookups:
@@ -72,7 +71,7 @@ class Lookups:
             return await in_thread(partial(_resolve, host))
 
 
-class _CachedLookup(Generic[T]):
+class _CachedLookup[T]:
     """A cached lookup result that is refreshed when old, and served stale in the meantime."""
 
     def __init__(self, fetch: Callable[[], Awaitable[T]]) -> None:

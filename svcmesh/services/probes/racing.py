@@ -80,11 +80,11 @@ async def _connect(ip: str, port: int) -> tuple[str, socket.socket]:
     return ip, sock
 
 
-def _has_connected(attempt: "asyncio.Task[tuple[str, socket.socket]]") -> bool:
+def _has_connected(attempt: asyncio.Task[tuple[str, socket.socket]]) -> bool:
     return attempt.done() and not attempt.cancelled() and attempt.exception() is None
 
 
-def _error(attempt: "asyncio.Task[tuple[str, socket.socket]]") -> BaseException:
+def _error(attempt: asyncio.Task[tuple[str, socket.socket]]) -> BaseException:
     error = attempt.exception()
     assert error is not None
     return error

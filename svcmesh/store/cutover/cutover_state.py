@@ -23,7 +23,7 @@ class CutoverState(NamedTuple):
         return f"{self.version}:{self.phase}"
 
     @classmethod
-    def unpack(cls, text: str) -> "CutoverState":
+    def unpack(cls, text: str) -> CutoverState:
         """Parse a cutover state from "<version>:<phase>".
 
         Raises:
@@ -37,7 +37,7 @@ class CutoverState(NamedTuple):
         return cls(int(version), CutoverPhase(phase))
 
     @classmethod
-    def of(cls, tags: Mapping[str, str]) -> "CutoverState":
+    def of(cls, tags: Mapping[str, str]) -> CutoverState:
         """Return the state in a member's gossip tags, or the default if missing or invalid."""
         try:
             return cls.unpack(tags.get(CUTOVER_TAG, ""))

@@ -97,7 +97,7 @@ async def run_attempt(attempt: Attempt, log: Log, stores: Stores) -> bool:
             await asyncio.sleep(RETRY_S)
 
 
-async def abort_abandoned_attempts(log: Log, own: "asyncio.Event") -> None:
+async def abort_abandoned_attempts(log: Log, own: asyncio.Event) -> None:
     """Abort cutover attempts left by previous leaders whenever this server is the leader.
 
     This runs on every server until cancelled. `own` is set while a local attempt is running.

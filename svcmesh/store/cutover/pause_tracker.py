@@ -56,7 +56,7 @@ class PauseTracker:
     a loop, and the leader passes the confirmations to `on_paused`.
     """
 
-    def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
+    def __init__(self, forwarder: Forwarder, server: StoreServer | None) -> None:
         """Create the tracker. `server` is None on a client agent."""
         self._forwarder, self._server = forwarder, server
         self.on_paused: Callable[[str, int], None] = lambda _agent, _version: None
@@ -89,7 +89,7 @@ class PauseTracker:
             raise SvcmeshError(f"a server returned an invalid cutover state: {error}") from error
 
     async def _respond(
-        self, server: "StoreServer", agent: str, known: CutoverState, *, is_held: bool
+        self, server: StoreServer, agent: str, known: CutoverState, *, is_held: bool
     ) -> CutoverState:
         await wait_until_current(server, ConsistencyMode.DEFAULT)
         cutover = server.state.part(CutoverComponent)
@@ -111,7 +111,7 @@ class PauseTracker:
         return (await for_rpc(polling)).pack()
 
 
-async def record_forced_rollback(server: "StoreServer", forced: CutoverState) -> None:
+async def record_forced_rollback(server: StoreServer, forced: CutoverState) -> None:
     """Record in the Raft log that an operator forced a rollback to Consul's store.
 
     The rollback could not be logged when it happened, so agents report it afterward. This does

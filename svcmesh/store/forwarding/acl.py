@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from svcmesh.cluster.lan.servers import KnownServer
-from svcmesh.net.rpc import Result, Rpc
+from svcmesh.net.rpc import Rpc
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.forwarding.local_waits import wait_for_change
@@ -27,7 +27,7 @@ TIMEOUT_S = 10.0
 class AclStore:
     """Reads ACL records on a server, and forwards ACL requests to the leader."""
 
-    def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
+    def __init__(self, forwarder: Forwarder, server: StoreServer | None) -> None:
         self._forwarder, self._server = forwarder, server
         self._leader_wait = LeaderWaitPolicy()
 
@@ -41,7 +41,7 @@ class AclStore:
         """Whether this agent is a server, and so can read ACL records itself."""
         return self._server is not None
 
-    async def read(self, *, index: int = 0, wait_s: float = 0.0) -> "AclComponent":
+    async def read(self, *, index: int = 0, wait_s: float = 0.0) -> AclComponent:
         """Return the current ACL state. With `index`, block up to `wait_s` for a later change.
 
         Raises:
@@ -55,8 +55,8 @@ class AclStore:
         )
 
     async def wait(
-        self, has_changed: Callable[["AclComponent"], bool], *, wait_s: float
-    ) -> "AclComponent":
+        self, has_changed: Callable[[AclComponent], bool], *, wait_s: float
+    ) -> AclComponent:
         """Return the ACL state once `has_changed` returns True for it, or after `wait_s`.
 
         Raises:
@@ -71,7 +71,7 @@ class AclStore:
         await wait_for_change(self._server, ACCESS, lambda: has_changed(part), wait_s)
         return part
 
-    async def forward(
+    async def forward[Result](
         self, request: Rpc[Result], *, is_write: bool, waits_s: float = 0.0
     ) -> Result:
         """Forward an ACL request to the leader, and return the response.

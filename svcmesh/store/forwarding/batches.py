@@ -71,7 +71,7 @@ class WriteBatches:
         self._waiting: list[_Waiting] = []
         self._tasks = BackgroundTasks()
 
-    def add(self, command: AnyCommand) -> "asyncio.Future[CommandAnswer]":
+    def add(self, command: AnyCommand) -> asyncio.Future[CommandAnswer]:
         """Queue a write, and return a future for its result.
 
         The future may fail with `NoLeaderError`, `StoreError` or `OutcomeUnknownError`.

@@ -26,7 +26,6 @@ from svcmesh.store.state.commands import AnyCommand, Command, KvSet, SessionCrea
 from svcmesh.store.state.entries import decode_forwarded_untrusted, encode_forwarded
 from svcmesh.store.state.reads import Query
 from svcmesh.store.state.records import PackedSession
-from svcmesh.store.state.request import Result
 
 if TYPE_CHECKING:
     from svcmesh.store.server.consensus import Consensus
@@ -41,7 +40,7 @@ LAG_S: Final = 1.0
 class StoreClient:
     """Reads and writes the state store from any agent, forwarding to servers as needed."""
 
-    def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
+    def __init__(self, forwarder: Forwarder, server: StoreServer | None) -> None:
         """Create the client. `server` is None on a client agent, which forwards all requests."""
         self._forwarder, self._server = forwarder, server
         self._reads = None
@@ -59,7 +58,7 @@ class StoreClient:
 
     # -- for the API ----------------------------------------------------------------------------
 
-    async def write(self, command: Command[Result]) -> Result:
+    async def write[Result](self, command: Command[Result]) -> Result:
         """Apply a command through the leader, and return the state machine's result.
 
         Raises:
@@ -81,7 +80,7 @@ class StoreClient:
         """Return an error message if some server is too old to apply this command, else None."""
         return self._forwarder.rejection_reason(command)
 
-    async def query(
+    async def query[Result](
         self,
         query: Query[Result],
         *,
@@ -190,7 +189,7 @@ class StoreClient:
 
     # -- fast paths that need no task per request -------------------------------------------------
 
-    def fresh_soon(self) -> "asyncio.Future[None] | None":
+    def fresh_soon(self) -> asyncio.Future[None] | None:
         """Return a future that completes when this follower has caught up with the leader.
 
         Reads in the `default` consistency mode that arrived before the call can then be served
@@ -220,7 +219,7 @@ class StoreClient:
         )
 
     @property
-    def keys(self) -> "KeySpace | None":
+    def keys(self) -> KeySpace | None:
         """This server's local KV entries, or None while a command is only partially applied.
 
         On None, use `query`, which waits for the command to finish. Valid only on a server.
@@ -253,7 +252,7 @@ class StoreClient:
         server.commands.begin(command, ended)
         return True
 
-    async def serve_query(
+    async def serve_query[Result](
         self, query: Query[Result], *, mode: ConsistencyMode, index: int,
         wait_s: float, hops: int = 0,
     ) -> ReadResult[Result]:  # fmt: skip
@@ -292,7 +291,7 @@ class StoreClient:
             found.index, found.value, found.has_leader, found.last_contact_ms, responder.name
         )
 
-    def _can_read_locally(self, consensus: "Consensus") -> bool:
+    def _can_read_locally(self, consensus: Consensus) -> bool:
         """Return whether this server should serve non-stale reads instead of forwarding them.
 
         That is true of the leader, and of a follower that has a leader and has not lagged recently.

@@ -9,12 +9,10 @@ immediately.
 import asyncio
 from collections.abc import Awaitable, Callable
 from math import inf
-from typing import Final, TypeVar
+from typing import Final
 
 from svcmesh.lib.loop.backoff import retry_delays_s
 from svcmesh.store.results import NoLeaderError
-
-T = TypeVar("T")
 
 ELECTION_S: Final = 3.0
 """How long to retry after first finding no leader. Some elections need a second round."""
@@ -61,7 +59,9 @@ class LeaderWaitPolicy:
         self._missed_at = now
         return now - self._missed_since < self._lasts_s
 
-    async def retry(self, attempt: Callable[[], Awaitable[T]], *, shows_leader: bool = True) -> T:
+    async def retry[T](
+        self, attempt: Callable[[], Awaitable[T]], *, shows_leader: bool = True
+    ) -> T:
         """Call `attempt` until it finds a leader or the wait is over, and return its result.
 
         `shows_leader` means that a successful attempt proves that there is a leader.

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from svcmesh.store.state.machine import StoreState
 
 
-async def wait_until_current(server: "StoreServer", mode: ConsistencyMode) -> None:
+async def wait_until_current(server: StoreServer, mode: ConsistencyMode) -> None:
     """Wait until the server's local state is current enough for the consistency mode.
 
     Until the state is loaded, a stale read waits like a default read, so that it does not report
@@ -34,7 +34,7 @@ async def wait_until_current(server: "StoreServer", mode: ConsistencyMode) -> No
 
 
 async def wait_for_change(
-    server: "StoreServer", topic: Topic, has_changed: Callable[[], bool], wait_s: float
+    server: StoreServer, topic: Topic, has_changed: Callable[[], bool], wait_s: float
 ) -> None:
     """Wait until `has_changed` returns True or `wait_s` elapses.
 
@@ -57,7 +57,7 @@ async def wait_for_change(
     await wait_until_current(server, ConsistencyMode.DEFAULT)
 
 
-async def _next_change_or_cut_off(server: "StoreServer", topic: Topic) -> None:
+async def _next_change_or_cut_off(server: StoreServer, topic: Topic) -> None:
     happened = asyncio.Event()
     watch = server.state.watch((topic,), happened.set)
     cancel_contact_watch = server.contact.watch(happened.set)
@@ -68,7 +68,7 @@ async def _next_change_or_cut_off(server: "StoreServer", topic: Topic) -> None:
         cancel_contact_watch()
 
 
-async def restart_on_restore(state: "StoreState", work: Callable[[], Awaitable[None]]) -> None:
+async def restart_on_restore(state: StoreState, work: Callable[[], Awaitable[None]]) -> None:
     """Run `work` to completion, canceling and restarting it whenever a snapshot is restored."""
     while True:
         scope = asyncio.timeout(None)

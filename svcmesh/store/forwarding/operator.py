@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.errors import StorageError, SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
-from svcmesh.net.rpc import OutcomeUnknownError, Result, RpcMethods
+from svcmesh.net.rpc import OutcomeUnknownError, RpcMethods
 from svcmesh.raft.types import Membership, ServerId
 from svcmesh.store.forwarding.forwarder import Forwarder, for_rpc, hops_of
 from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
@@ -48,7 +48,7 @@ class RaftOperator:
     def __init__(
         self,
         forwarder: Forwarder,
-        cluster: "RaftCluster | None",
+        cluster: RaftCluster | None,
         known_servers: Callable[[], Sequence[KnownServer]],
     ) -> None:
         self._forwarder, self._cluster = forwarder, cluster
@@ -133,7 +133,7 @@ class RaftOperator:
             with suppress(SvcmeshError):
                 await self._transfer(cluster, "")
 
-    async def _execute(self, request: RaftOperation[Result]) -> Result:
+    async def _execute[Result](self, request: RaftOperation[Result]) -> Result:
         """Execute a request on this server if it can, and otherwise forward it to the leader."""
         cluster = self._cluster
         if cluster is not None and (
@@ -155,7 +155,7 @@ class RaftOperator:
 
     # -- on a server ----------------------------------------------------------------------------
 
-    async def _execute_locally(self, cluster: "RaftCluster", request: RaftOperation[Any]) -> object:
+    async def _execute_locally(self, cluster: RaftCluster, request: RaftOperation[Any]) -> object:
         match request:
             case GetConfiguration():
                 return self._configuration(cluster)
@@ -168,7 +168,7 @@ class RaftOperator:
             case _:
                 raise AssertionError(f"unhandled Raft operation: {request!r}")
 
-    def _configuration(self, cluster: "RaftCluster") -> RaftConfiguration:
+    def _configuration(self, cluster: RaftCluster) -> RaftConfiguration:
         raft, known = cluster.raft, cluster.members()
         servers = [
             RaftPeer(
@@ -182,7 +182,7 @@ class RaftOperator:
         ]
         return RaftConfiguration(servers, raft.log.members_index)
 
-    def _health(self, cluster: "RaftCluster") -> ClusterHealth:
+    def _health(self, cluster: RaftCluster) -> ClusterHealth:
         known = cluster.members()
         healthy = _healthy_servers(cluster, known)
         return replace(
@@ -196,7 +196,7 @@ class RaftOperator:
         )
 
     def _server_health(
-        self, cluster: "RaftCluster", server: ServerId, known: KnownServer | None, is_healthy: bool
+        self, cluster: RaftCluster, server: ServerId, known: KnownServer | None, is_healthy: bool
     ) -> ServerHealth:
         raft = cluster.raft
         stable_since = datetime.now(UTC) - timedelta(seconds=cluster.stable_s(server))
@@ -215,7 +215,7 @@ class RaftOperator:
             stable_since=stable_since.strftime("%Y-%m-%dT%H:%M:%SZ"),
         )
 
-    async def _remove(self, cluster: "RaftCluster", kind: str, value: str) -> Removed:
+    async def _remove(self, cluster: RaftCluster, kind: str, value: str) -> Removed:
         raft, known = cluster.raft, cluster.members()
         members = raft.members
         wanted = next(
@@ -241,7 +241,7 @@ class RaftOperator:
             )
         return Removed()
 
-    async def _transfer(self, cluster: "RaftCluster", to: str) -> Transferred:
+    async def _transfer(self, cluster: RaftCluster, to: str) -> Transferred:
         raft = cluster.raft
         others = [server for server in raft.members.voters if server != cluster.id]
         alive = {s.id for s in self._known_servers() if s.presence is ServerLiveness.ALIVE}
@@ -264,7 +264,7 @@ class RaftOperator:
         return Transferred(is_done=await _holds_within(lambda: not cluster.is_leader, wait_s))
 
 
-def _needs_no_leader(cluster: "RaftCluster", request: RaftOperation[Any]) -> bool:
+def _needs_no_leader(cluster: RaftCluster, request: RaftOperation[Any]) -> bool:
     """Return whether a server responds from its own view, even if it is not the leader."""
     if isinstance(request, GetHealth):
         # There is no leader to query.
@@ -272,9 +272,7 @@ def _needs_no_leader(cluster: "RaftCluster", request: RaftOperation[Any]) -> boo
     return isinstance(request, GetConfiguration) and request.arguments == (ConsistencyMode.STALE,)
 
 
-def _healthy_servers(
-    cluster: "RaftCluster", known: Mapping[ServerId, KnownServer]
-) -> set[ServerId]:
+def _healthy_servers(cluster: RaftCluster, known: Mapping[ServerId, KnownServer]) -> set[ServerId]:
     """Return the servers that are alive, were contacted recently and are not lagging."""
     raft, settings = cluster.raft, cluster.settings
     threshold_s = max(settings.last_contact_threshold_s, 3 * raft.config.heartbeat_s)
@@ -288,7 +286,7 @@ def _healthy_servers(
     }
 
 
-def _overall_health(cluster: "RaftCluster", healthy: set[ServerId]) -> ClusterHealth:
+def _overall_health(cluster: RaftCluster, healthy: set[ServerId]) -> ClusterHealth:
     members = cluster.raft.members
     return ClusterHealth(
         is_healthy=healthy.issuperset(members.servers) and not cluster.problems,
@@ -296,7 +294,7 @@ def _overall_health(cluster: "RaftCluster", healthy: set[ServerId]) -> ClusterHe
     )
 
 
-def _contact_s(cluster: "RaftCluster", server: ServerId) -> float:
+def _contact_s(cluster: RaftCluster, server: ServerId) -> float:
     """Return the seconds since the leader's last contact with `server`, or 1e9 if unknown."""
     return 0.0 if server == cluster.id else min(cluster.contact_s(server), 1e9)
 

@@ -11,7 +11,6 @@ from msgspec import Struct
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.denials import strict
 from svcmesh.acl.rpc_methods import AuthorizedRpc
-from svcmesh.net.rpc import Result
 from svcmesh.net.rpc.bodies import read_untrusted
 from svcmesh.store.results import ConsistencyMode
 
@@ -66,7 +65,7 @@ class Transferred(Struct, frozen=True):
     """Whether the leader has stepped down."""
 
 
-class RaftOperation(AuthorizedRpc[Result], frozen=True):
+class RaftOperation[Result](AuthorizedRpc[Result], frozen=True):
     """A command for the leader, which requires `operator:read` or `operator:write`."""
 
     METHOD = "raft.operate"

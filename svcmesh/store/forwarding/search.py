@@ -69,7 +69,7 @@ class SearchRequest(SelfAuthorizingRpc[StoreFound], frozen=True):
 class StoreSearch:
     """Searches the state store locally on a server, or by forwarding to one."""
 
-    def __init__(self, forwarder: Forwarder, server: "StoreServer | None") -> None:
+    def __init__(self, forwarder: Forwarder, server: StoreServer | None) -> None:
         self._forwarder, self._server = forwarder, server
 
     @property
@@ -88,7 +88,7 @@ class StoreSearch:
         return await self._forwarder.call(request, timeout_s=TIMEOUT_S)
 
     async def _find(
-        self, server: "StoreServer", request: SearchRequest, authorizer: Authorizer
+        self, server: StoreServer, request: SearchRequest, authorizer: Authorizer
     ) -> StoreFound:
         await wait_until_current(server, ConsistencyMode.STALE)
         best: TopMatches[StoreMatch] = TopMatches(request.limit)
@@ -105,11 +105,11 @@ class StoreSearch:
 
 
 def search(
-    store: "StoreState",
+    store: StoreState,
     request: SearchRequest,
     authorizer: Authorizer,
     best: TopMatches[StoreMatch],
-) -> Generator[None, None, None]:
+) -> Generator[None]:
     """Add matching keys, sessions and ACL records to `best`, yielding between short steps."""
     # Imported lazily: only servers need it.
     from svcmesh.store.state.acl_component import AclComponent
@@ -159,11 +159,11 @@ def _sees_key(
 
 
 def _keys(
-    store: "StoreState",
+    store: StoreState,
     request: SearchRequest,
     sees: Callable[[str], bool],
     best: TopMatches[StoreMatch],
-) -> Generator[None, None, None]:
+) -> Generator[None]:
     terms = request.terms
     sought = [text.encode(errors="surrogateescape") for text in terms]
     looked_bytes = 0

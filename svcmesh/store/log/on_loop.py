@@ -3,14 +3,12 @@
 import asyncio
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from typing import Final, TypeVar
+from typing import Final
 
 from svcmesh.errors import StorageError
 
 LOOP_S_MAX: Final = 60.0
 """Maximum time that a thread waits for the event loop, which may have stopped."""
-
-T = TypeVar("T")
 
 
 class OnLoop:
@@ -24,7 +22,7 @@ class OnLoop:
         """Fail all future calls, including those that are already queued."""
         self._is_closed = True
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Run a function on the event loop and return its result. Call from a worker thread.
 
         Raises:
@@ -51,7 +49,7 @@ class OnLoop:
         except TimeoutError as error:
             raise StorageError("this server is shutting down") from error
 
-    def chunks(self, chunks: Iterator[T]) -> Iterator[T]:
+    def chunks[T](self, chunks: Iterator[T]) -> Iterator[T]:
         """Iterate over `chunks` from a worker thread, producing each item on the event loop.
 
         Raises:

@@ -59,7 +59,7 @@ class SnapshotFile:
             raise DecodeError("raft-snapshot", str(error)) from error
         self._digest = hashlib.sha256(header + packed)
 
-    def __enter__(self) -> "SnapshotFile":
+    def __enter__(self) -> SnapshotFile:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -112,7 +112,7 @@ class Applier:
         """Whether the state is safe to read because no entry is partially applied."""
         return self._steps is None
 
-    def wait_until_readable(self, reader: "asyncio.Future[None]") -> None:
+    def wait_until_readable(self, reader: asyncio.Future[None]) -> None:
         """Resolve `reader` once the partially applied Raft entry has been fully applied.
 
         Call this only while `is_readable` is False. Otherwise `reader` stays pending until more
@@ -131,14 +131,14 @@ class Applier:
         self.applied, self._steps = applied, None
         self._wake()
 
-    def wait(self, index: LogIndex, waiting: "asyncio.Future[None]") -> None:
+    def wait(self, index: LogIndex, waiting: asyncio.Future[None]) -> None:
         """Set the result of `waiting` as soon as `index` is applied."""
         if self.applied >= index:
             waiting.set_result(None)
         else:
             self._waiting.append((index, waiting))
 
-    def close(self) -> list["asyncio.Future[None]"]:
+    def close(self) -> list[asyncio.Future[None]]:
         """Stop applying entries and return the futures that are still waiting."""
         self._is_closed = True
         waiting, self._waiting = self._waiting, []

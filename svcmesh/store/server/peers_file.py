@@ -42,7 +42,7 @@ class PeersFile:
         self._path, self._listed = path, frozenset(listed)
 
     @classmethod
-    def find(cls, directory: Path) -> "PeersFile | None":
+    def find(cls, directory: Path) -> PeersFile | None:
         """Read `peers.json` from the Raft directory. Return None if it does not exist.
 
         Raises:

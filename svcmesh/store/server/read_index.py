@@ -23,7 +23,7 @@ class ReadRounds:
     """
 
     def __init__(
-        self, begin: Callable[[], "asyncio.Future[None]"], is_leader: Callable[[], bool]
+        self, begin: Callable[[], asyncio.Future[None]], is_leader: Callable[[], bool]
     ) -> None:
         self._begin, self._is_leader = begin, is_leader
         self._loop = asyncio.get_running_loop()
@@ -32,7 +32,7 @@ class ReadRounds:
         self._waiting: list[asyncio.Future[None]] = []
         """The reads that wait for the next round."""
 
-    def join(self) -> "asyncio.Future[None]":
+    def join(self) -> asyncio.Future[None]:
         """Return a future that resolves once all previously acknowledged writes are applied.
 
         It fails with `NoLeaderError` if the round fails or times out. Canceling it does not affect
@@ -55,13 +55,13 @@ class ReadRounds:
         timeout_s = LEADER_TIMEOUT_S if self._is_leader() else FOLLOWER_TIMEOUT_S
         timer = self._loop.call_later(timeout_s, resolve_future, confirmed, NoLeaderError())
 
-        def finish(confirmed: "asyncio.Future[None]") -> None:
+        def finish(confirmed: asyncio.Future[None]) -> None:
             timer.cancel()
             self._finish(joined, confirmed.exception())
 
         confirmed.add_done_callback(finish)
 
-    def _finish(self, joined: "list[asyncio.Future[None]]", error: BaseException | None) -> None:
+    def _finish(self, joined: list[asyncio.Future[None]], error: BaseException | None) -> None:
         for read in joined:
             resolve_future(read, error)
             retrieve_exception(read)

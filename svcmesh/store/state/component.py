@@ -44,7 +44,7 @@ RESTORE: Final = Topic("restore", "")
 class SharedState(Struct):
     """State that several components use. A snapshot restore replaces `keys` and `key_audit`."""
 
-    keys: "KeySpace"
+    keys: KeySpace
     sessions: SessionTable
     fire: Callable[[Iterable[Topic]], None]
     """Wakes the blocking queries that watch any of these topics."""

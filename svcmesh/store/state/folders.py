@@ -41,7 +41,7 @@ def folder_of(name: str, prefix: str) -> str:
 
 
 def list_keys(
-    keys: "KeySpace", key_audit: KeyAudit, prefix: str, *, is_folded: bool
+    keys: KeySpace, key_audit: KeyAudit, prefix: str, *, is_folded: bool
 ) -> Steps[list[ListingRow]]:
     """List the keys under `prefix` in order. With `is_folded`, each subfolder is one row.
 

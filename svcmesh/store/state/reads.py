@@ -6,7 +6,7 @@ converted row by row, because it can be large. Its rows are therefore typed as p
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 from msgspec import Struct, structs
 
@@ -27,17 +27,14 @@ from svcmesh.store.state.operations import (
     operations_need,
 )
 from svcmesh.store.state.records import PackedSession, Row, Session
-from svcmesh.store.state.request import Result, StoreRequest, declared
+from svcmesh.store.state.request import StoreRequest, declared
 from svcmesh.store.state.sessions import SessionTable
 
 if TYPE_CHECKING:
     from svcmesh.store.state.machine import StoreState
 
-Item = TypeVar("Item")
-Value_co = TypeVar("Value_co", covariant=True)
 
-
-class Found(Struct, Generic[Value_co], frozen=True):
+class Found[Value_co](Struct, frozen=True):
     """The result of a query on a server's state."""
 
     index: int
@@ -48,11 +45,11 @@ class Found(Struct, Generic[Value_co], frozen=True):
 class Runner(Struct, frozen=True):
     """The functions that run one type of query. `Query.run_by` creates one."""
 
-    begin: Callable[["StoreState", Any], Found[Any] | Steps[Found[Any]]]
-    index: Callable[["StoreState", Any], Steps[int]] | None
+    begin: Callable[[StoreState, Any], Found[Any] | Steps[Found[Any]]]
+    index: Callable[[StoreState, Any], Steps[int]] | None
 
 
-class Query(StoreRequest[Result], frozen=True):
+class Query[Result](StoreRequest[Result], frozen=True):
     """A read of the state store."""
 
     def topics(self) -> tuple[Topic, ...]:
@@ -79,9 +76,9 @@ class Query(StoreRequest[Result], frozen=True):
     @classmethod
     def run_by(
         cls,
-        begin: Callable[["StoreState", Self], Found[Result] | Steps[Found[Result]]],
-        index: Callable[["StoreState", Self], Steps[int]] | None = None,
-    ) -> tuple[type["AnyQuery"], Runner]:
+        begin: Callable[[StoreState, Self], Found[Result] | Steps[Found[Result]]],
+        index: Callable[[StoreState, Self], Steps[int]] | None = None,
+    ) -> tuple[type[AnyQuery], Runner]:
         """Pair this query type with the functions that run it.
 
         `begin` returns the result, or the steps that compute a potentially large one. `index`
@@ -95,7 +92,7 @@ AnyQuery = Query[Any]
 _first_field: Final[Callable[[Any], str]] = itemgetter(0)
 
 
-def _readable(
+def _readable[Item](
     rows: Sequence[Item], authorizer: Authorizer, resource: Resource, name_of: Callable[[Item], str]
 ) -> Steps[Sequence[Item]]:
     if authorizer.reads_all(resource):
@@ -107,7 +104,7 @@ def _readable(
     )
 
 
-class _Listing(Query[Sequence[Item]], frozen=True):
+class _Listing[Item](Query[Sequence[Item]], frozen=True):
     """A query that any token may run, and that returns only the rows that the token may read."""
 
     RESOURCE: ClassVar[Resource] = Resource.KEY
@@ -128,7 +125,7 @@ class _Listing(Query[Sequence[Item]], frozen=True):
 # -- KV entries -----------------------------------------------------------------------------------
 
 
-class _KeyQuery(Query[Result], frozen=True):
+class _KeyQuery[Result](Query[Result], frozen=True):
     key: str
 
     def needs(self, sessions: SessionTable) -> Iterable[RequiredAccess]:
@@ -138,7 +135,7 @@ class _KeyQuery(Query[Result], frozen=True):
         return (Topic("key", self.key),)
 
 
-class PrefixListing(_Listing[Item], frozen=True):
+class PrefixListing[Item](_Listing[Item], frozen=True):
     """A query on the keys under a prefix."""
 
     prefix: str
@@ -191,7 +188,7 @@ class KvFolder(PrefixListing[tuple[str, int, bytes, int, int, str, int, int, str
         return (RequiredPrefixAccess(Resource.KEY, AccessLevel.READ, self.prefix),)
 
 
-class _HistoryQuery(Query[tuple[int, Sequence[Item] | None]], frozen=True):
+class _HistoryQuery[Item](Query[tuple[int, Sequence[Item] | None]], frozen=True):
     """Reads the KV history at `index`, for the keys under `key`, or only that key if `is_exact`.
 
     The result is a revision and the rows. If the history no longer reaches back to `index`, the

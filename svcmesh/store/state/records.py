@@ -76,7 +76,7 @@ class Session(NamedTuple):
         return packed if self.older_checks else packed[:-1]
 
     @classmethod
-    def unpack(cls, packed: PackedSession) -> "Session":
+    def unpack(cls, packed: PackedSession) -> Session:
         """Build a session from trusted output of `pack`."""
         # Older versions did not store `older_checks` separately.
         return convert(packed, cls)

@@ -58,7 +58,7 @@ class _Lifetime:
     last_to_start: Operation
     """The key had the value at some time after the start of this operation."""
 
-    def must_precede(self, other: "_Lifetime") -> bool:
+    def must_precede(self, other: _Lifetime) -> bool:
         return _took_effect_by(self.first_to_end) < other.last_to_start.started_at
 
 

@@ -38,7 +38,7 @@ class Scenario:
         self._lan_path = cluster.client("dc1").host, cluster.servers("dc1")[0].host
         self._wan_path = cluster.servers("dc1")[0].host, cluster.servers("dc2")[0].host
 
-    def run(self, fault: Callable[["Scenario"], None]) -> None:
+    def run(self, fault: Callable[[Scenario], None]) -> None:
         """Inject `fault`, and wait for the cluster to recover."""
         _log(f"{fault.__name__} starts")
         fault(self)

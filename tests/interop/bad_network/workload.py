@@ -63,7 +63,7 @@ class Workload:
             for client, route in clients
         ]
 
-    def __enter__(self) -> "Workload":
+    def __enter__(self) -> Workload:
         for thread in self._threads:
             thread.start()
         return self

@@ -153,7 +153,7 @@ class Run:
         self.state.lan.follow(cast(Gossip, self.member))
         self.index = self.state.index_start
 
-    async def __aenter__(self) -> "Run":
+    async def __aenter__(self) -> Run:
         self.state.start(lambda: self.index)
         await until(lambda: self.disk.clocks == times(1))
         return self

@@ -95,7 +95,7 @@ class FakeSnapshots:
         if self.failure is not None:
             raise self.failure
 
-        async def pieces() -> AsyncGenerator[bytes, None]:
+        async def pieces() -> AsyncGenerator[bytes]:
             yield b"one"
             yield b"two"
 
@@ -212,7 +212,7 @@ class FakeStoreParts:
             raise self.failure
         self.modes.append(mode)
 
-    def fresh_soon(self) -> "asyncio.Future[None] | None":
+    def fresh_soon(self) -> asyncio.Future[None] | None:
         if not self.is_direct:
             return None
         fresh: asyncio.Future[None] = asyncio.get_running_loop().create_future()

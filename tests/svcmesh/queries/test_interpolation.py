@@ -110,7 +110,7 @@ def test_evaluation_error_reports_the_cause(text: str, problem: str) -> None:
 def test_any_string_evaluates_or_raises_a_template_error(text: str) -> None:
     try:
         assert isinstance(value(text), str)
-    except (SyntaxProblemError, EvaluationError):
+    except SyntaxProblemError, EvaluationError:
         return
 
 

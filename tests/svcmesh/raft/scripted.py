@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterHeader, ClusterMeta
 from svcmesh.raft.config import RaftConfig
@@ -19,8 +19,6 @@ from svcmesh.raft.types import (
     SnapshotMeta,
     Term,
 )
-
-T = TypeVar("T")
 
 CONFIG = RaftConfig()
 A, B, C, D, E = (ServerId(name) for name in "abcde")
@@ -63,10 +61,10 @@ class ScriptedServer:
         self.header = ClusterHeader(cluster_meta.cluster_id, cluster_meta.version, False)
         """The cluster header of received messages."""
 
-    def emitted(self, kind: type[T]) -> list[T]:
+    def emitted[T](self, kind: type[T]) -> list[T]:
         return [effect for effect in self.effects if isinstance(effect, kind)]
 
-    def sent(self, kind: type[T], to: ServerId) -> list[T]:
+    def sent[T](self, kind: type[T], to: ServerId) -> list[T]:
         sends = self.emitted(Send)
         return [send.message for send in sends if send.to == to and isinstance(send.message, kind)]
 

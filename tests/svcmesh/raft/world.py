@@ -74,9 +74,9 @@ def _founder(server: SimServer) -> Founder | None:
 class GroupServer(SimServer):
     """A simulated server with a membership reconciler and a gossip pool."""
 
-    _cluster: "World"
+    _cluster: World
 
-    def __init__(self, cluster: "SimCluster", server_id: ServerId, members: Membership) -> None:
+    def __init__(self, cluster: SimCluster, server_id: ServerId, members: Membership) -> None:
         super().__init__(cluster, server_id, members)
         self.pool, self.expects, self.version_max = "", 0, LATEST
         self.founder: Founder | None = None
@@ -88,7 +88,7 @@ class GroupServer(SimServer):
         self._seen_predecessors: dict[ServerId, tuple[ClusterId, ...]] = {}
 
     @property
-    def others(self) -> list["GroupServer"]:
+    def others(self) -> list[GroupServer]:
         """The other servers in this server's gossip pool."""
         return [one for one in self._cluster.groups if one.pool == self.pool and one is not self]
 
@@ -134,7 +134,7 @@ class GroupServer(SimServer):
     def status(self) -> ServerStatus:
         return ServerStatus(not self.machine.log.is_blank, self.machine.cluster_meta)
 
-    def hear_of(self, other: "GroupServer") -> None:
+    def hear_of(self, other: GroupServer) -> None:
         """Learn of another server through gossip, even if it is not directly reachable."""
         gossiped_ids = {
             one._seen_group.get(other.id, NO_CLUSTER_ID) for one in (*self.others, other)
@@ -144,7 +144,7 @@ class GroupServer(SimServer):
         )
         self._seen_group.setdefault(other.id, cluster_id)
 
-    def known_to(self, other: "GroupServer") -> KnownServer:
+    def known_to(self, other: GroupServer) -> KnownServer:
         now = self._cluster.clock.now
         links = {(self.id, other.id), (other.id, self.id)}
         if self.is_running and not self.is_paused and not links & self._cluster.cut:

@@ -87,7 +87,7 @@ def pause_once(
 ) -> None:
     """Make a reload pause once, after `after` steps, and run `meanwhile`."""
 
-    async def in_turns(steps: Generator[None, None, None]) -> None:
+    async def in_turns(steps: Generator[None]) -> None:
         for _ in range(after):
             next(steps)
         await meanwhile()

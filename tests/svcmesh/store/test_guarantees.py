@@ -53,7 +53,7 @@ async def value_of(store: Any, mode: ConsistencyMode = ConsistencyMode.DEFAULT) 
     return (await store.service.query(KvGet("k"), mode=mode)).value[1]
 
 
-async def write_while_leader_is_slow(servers: Cluster) -> "asyncio.Task[None]":
+async def write_while_leader_is_slow(servers: Cluster) -> asyncio.Task[None]:
     """Start a write, and return it once a follower has served it and the leader has not."""
     servers.slow.add(servers.leader.server.state)
     log = servers.leader.server.consensus.raft.log

@@ -5,7 +5,7 @@ import tarfile
 import zlib
 from io import BytesIO
 from pathlib import Path
-from typing import BinaryIO, Final, TypeAlias, cast
+from typing import BinaryIO, Final, cast
 
 from svcmesh.lib.files import KEY_ARCHIVE, FileTooLargeError, read_stream
 from svcmesh.store.forwarding.archive import GZIP_MAGIC
@@ -15,7 +15,7 @@ from .errors import UnusableFileError
 SETTINGS_FILE: Final = Path("svcmesh.hcl")
 _END_MARKER: Final = bytes(tarfile.BLOCKSIZE)
 
-Files: TypeAlias = dict[Path, bytes | None]
+type Files = dict[Path, bytes | None]
 """The content of each file by its path. None stands for a symbolic link or a special file."""
 
 
@@ -28,7 +28,7 @@ def read_config_dir_untrusted(archive: bytes) -> Files:
     """
     try:
         files = _read_tar_untrusted(_decompress_untrusted(archive))
-    except (tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError, ValueError, RecursionError):
+    except tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError, ValueError, RecursionError:
         raise UnusableFileError(
             "it is truncated, damaged or not a tar archive (plain or compressed with gzip)"
         ) from None

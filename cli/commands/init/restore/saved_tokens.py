@@ -82,7 +82,7 @@ def read_tokens_untrusted(archive: SnapshotArchive) -> SavedTokens:
     head = reader.finish()
     try:
         join_tokens = join_tokens_in(head)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise UnusableFileError("its join tokens are malformed") from None
     acls, wall_ms = head.get(ACCESS_KEY), int(time.time() * 1000)
     tokens = acls.records.tables[Token].values() if acls else ()

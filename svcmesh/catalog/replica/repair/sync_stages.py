@@ -53,7 +53,7 @@ class Stage(Enum):
         """Whether a sync with peers has been completed since the agent started."""
         return self in (Stage.COMPLETE, Stage.RESYNCING)
 
-    def after(self, transition: "Transition") -> "Stage":
+    def after(self, transition: Transition) -> Stage:
         """Return the next stage, or this one if the transition does not apply to it."""
         return TRANSITIONS[transition].get(self, self)
 

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Sequence
 from enum import IntEnum, auto
 from math import inf
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from svcmesh.catalog.replica.codec import encoded_bytes
 from svcmesh.catalog.replica.config import ReplicaConfig
@@ -17,8 +17,6 @@ from svcmesh.catalog.replica.messages import Page
 from svcmesh.catalog.replica.paging import PAGE_BYTES, size_bytes
 from svcmesh.catalog.replica.sending.broadcast import ENVELOPE_BYTES, RELAYED_BYTES_MAX
 from svcmesh.catalog.replica.sending.long_outputs import has_long_output
-
-T = TypeVar("T")
 
 
 class Lane(IntEnum):
@@ -91,7 +89,7 @@ class PageQueue:
         return tuple(pages)
 
 
-class SendWindow(Generic[T]):
+class SendWindow[T]:
     """Limits the unacknowledged packets in one lane to one peer, and queues the others.
 
     Invariant: packets wait only while the window is full.

@@ -87,7 +87,7 @@ class _Transfer(Struct):
     peer: str
     message: Relay
     lane: Lane
-    bypassed: "_Transfer | None"
+    bypassed: _Transfer | None
     """The transfer to the peer's parent, if this one bypasses that parent."""
     is_passed_on: bool = False
     """Whether the peer has acknowledged the packet, and knows its descendants."""

@@ -47,7 +47,7 @@ class BroadcastTree:
         index = bisect_left(self._positions, _position(name))
         return index < len(self._names) and self._names[index] == name
 
-    def with_member(self, name: str) -> "BroadcastTree":
+    def with_member(self, name: str) -> BroadcastTree:
         """Return a tree that includes `name`."""
         if name in self:
             return self
@@ -57,7 +57,7 @@ class BroadcastTree:
         tree._positions.insert(index, position)
         return tree
 
-    def without_member(self, name: str) -> "BroadcastTree":
+    def without_member(self, name: str) -> BroadcastTree:
         """Return a tree that does not include `name`."""
         if name not in self:
             return self
@@ -111,7 +111,7 @@ class BroadcastTree:
             index = bisect_left(positions, _range_end(positions[index], depth + 1), index)
         return Subtree(tuple(children), sum(positions[first:end]) % 2**32)
 
-    def _copy(self) -> "BroadcastTree":
+    def _copy(self) -> BroadcastTree:
         tree = BroadcastTree()
         tree._names, tree._positions = self._names[:], self._positions[:]
         return tree

@@ -8,7 +8,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 from itertools import count
-from typing import Final, TypeVar, cast
+from typing import Final, cast
 
 from gossip.serf.events import Member, UserPayloadReceived
 from gossip.types import MemberName
@@ -24,7 +24,6 @@ from svcmesh.lib.loop.callbacks import resolve_future
 
 logger = logging.getLogger("agent.serf")
 
-R = TypeVar("R", bound=Response)
 
 DATAGRAM_S: Final = 0.1
 """A request without a response after this time is repeated by TCP."""
@@ -39,7 +38,7 @@ class Channel:
         self._pending: dict[tuple[MemberName, int, type], asyncio.Future[Response]] = {}
         """The awaited responses, by peer name, request ID and response type."""
 
-    async def call(self, peer: Member, request: Request, response_type: type[R]) -> R:
+    async def call[R: Response](self, peer: Member, request: Request, response_type: type[R]) -> R:
         """Return a peer's response to a request, or raise `TimeoutError`."""
         request_id = next(self._ids)
         key, payload = (peer.name, request_id, response_type), self._encode(request_id, request)

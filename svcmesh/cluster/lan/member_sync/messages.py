@@ -77,5 +77,5 @@ def decode_untrusted(payload: bytes) -> Envelope | None:
     """Decode a payload that starts with `MEMBER_SYNC_PREFIX`. Return None if it is malformed."""
     try:
         return _decode(payload.removeprefix(MEMBER_SYNC_PREFIX))
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return None

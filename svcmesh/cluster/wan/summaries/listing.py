@@ -44,9 +44,9 @@ class ListGlobalServices(SelfAuthorizingRpc[_Services], frozen=True):
 
 
 def global_services(
-    summaries: Iterable[tuple[str, Mapping[str, "Entry"]]],
+    summaries: Iterable[tuple[str, Mapping[str, Entry]]],
     own: str,
-    counts: Mapping[str, "ServiceCount"],
+    counts: Mapping[str, ServiceCount],
 ) -> list[GlobalService]:
     """Merge the datacenters' summaries into a list of services, sorted by name.
 

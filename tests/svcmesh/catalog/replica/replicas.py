@@ -77,7 +77,7 @@ class Agent:
     own: dict[RowId, Body] = field(default_factory=dict)
     """The records that the agent has published and not deleted; the expected state."""
     shown: Shown = field(default_factory=Shown)
-    table: dict[str, "Agent"] = field(default_factory=dict)
+    table: dict[str, Agent] = field(default_factory=dict)
     """The agent's member table, by name."""
     failed: set[str] = field(default_factory=set)
     facts: list[CatalogEffect] = field(default_factory=list)

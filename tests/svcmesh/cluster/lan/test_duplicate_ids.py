@@ -68,7 +68,7 @@ class Host:
             restart=self.restart,
         )
 
-    def connect(self, other: "Host") -> None:
+    def connect(self, other: Host) -> None:
         def reply(payload: bytes) -> None:
             self.ids.receive(UserPayloadReceived(payload, other.address))
 
@@ -76,7 +76,7 @@ class Host:
             UserPayloadReceived(payload, self.address, reply)
         )
 
-    async def see(self, other: "Host") -> None:
+    async def see(self, other: Host) -> None:
         self.ids.inspect([other.member])
         await asyncio.sleep(1)
 

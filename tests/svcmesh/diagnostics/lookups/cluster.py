@@ -39,7 +39,7 @@ def deregister(agent: FakeAgent, name: str) -> None:
 class Node:
     """One agent. Its data directory survives `stop` and `start`."""
 
-    def __init__(self, cluster: "Cluster", name: str, *, is_server: bool) -> None:
+    def __init__(self, cluster: Cluster, name: str, *, is_server: bool) -> None:
         self.config = replace(config(node=name), server=is_server)
         self.disk = GroupCommitter(DataDir(None))
         self.clock_offset_s = 0.0

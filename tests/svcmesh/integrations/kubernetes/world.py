@@ -34,7 +34,7 @@ SETTLE_S = 0.2
 class FakeApi:
     """One agent's connection to the API server, with the interface of `ApiClient`."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self.errors: dict[str, ApiError] = {}
         """The error of every request, by resource name."""
@@ -84,7 +84,7 @@ class FakeApi:
 class Agent:
     """A node's catalog and, unless the agent only observes, its Kubernetes integration."""
 
-    def __init__(self, world: "World", name: str, *, epoch: int, expects_peers: bool) -> None:
+    def __init__(self, world: World, name: str, *, epoch: int, expects_peers: bool) -> None:
         self.name, self._world, self.api = name, world, FakeApi(world)
         self.node_id = str(UUID(bytes=name.encode().ljust(16)))
         node = LocalNode(name, self.node_id, "dc1", epoch, 1, expects_peers)

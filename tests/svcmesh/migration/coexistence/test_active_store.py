@@ -39,7 +39,7 @@ class Harness:
     async def save(self, _: CutoverState) -> bool:
         return True
 
-    def start(self, saved: CutoverState) -> "asyncio.Task[None]":
+    def start(self, saved: CutoverState) -> asyncio.Task[None]:
         self.active_store.begin(saved)
         return asyncio.create_task(
             self.active_store.run(self.poll, self.save, self.advertised.append)

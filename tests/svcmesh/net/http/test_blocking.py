@@ -54,7 +54,7 @@ RESUMED = Response(b"went on")
 class Query(Waiter):
     __slots__ = ("queries",)
 
-    queries: "Queries"
+    queries: Queries
 
     def resume(self) -> None:
         if self.queries.builds:

@@ -285,7 +285,7 @@ def test_oversized_body_gets_a_readable_413() -> None:
 def test_stream_is_framed_correctly_for_each_http_version(
     size_bytes: int | None, version: bytes
 ) -> None:
-    async def pieces() -> AsyncGenerator[bytes, None]:
+    async def pieces() -> AsyncGenerator[bytes]:
         for piece in (b"he", b"", b"llo"):
             yield piece
 
@@ -319,7 +319,7 @@ def test_failed_stream_is_cut_short_and_logs_a_traceback_only_for_a_bug(kind, is
 def test_stream_applies_backpressure_and_closes_on_disconnect() -> None:
     made, ended = [], asyncio.Event()
 
-    async def pieces() -> AsyncGenerator[bytes, None]:
+    async def pieces() -> AsyncGenerator[bytes]:
         try:
             while True:
                 made.append(1)

@@ -33,7 +33,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(server_module, name, 20.0)
 
 
-async def begin_to_drain(peer: Peer) -> "asyncio.Task[None]":
+async def begin_to_drain(peer: Peer) -> asyncio.Task[None]:
     """Start to drain the server, and return once it has stopped listening."""
     draining = asyncio.create_task(peer.server.drain())
 
@@ -220,7 +220,7 @@ async def test_two_servers_cannot_share_a_kept_socket(address) -> None:
 
 @pytest.mark.usefixtures("patient")
 def test_endless_response_does_not_delay_the_stop() -> None:
-    async def lines() -> AsyncGenerator[bytes, None]:
+    async def lines() -> AsyncGenerator[bytes]:
         yield b"first line"
         await asyncio.Event().wait()
 

@@ -16,7 +16,7 @@ class Wire:
     """A raw connection to the API of a fake agent that has one instance of `web`."""
 
     def __init__(
-        self, agent: FakeAgent, api: HttpApi, place: tuple[str, int], streams: "Streams"
+        self, agent: FakeAgent, api: HttpApi, place: tuple[str, int], streams: Streams
     ) -> None:
         self.reader, self.writer = streams
         self._agent, self._api, self.place = agent, api, place
@@ -44,7 +44,7 @@ class Wire:
         )
         return head, await self.reader.readexactly(length)
 
-    async def second(self) -> "Wire":
+    async def second(self) -> Wire:
         """Open a second connection to the same server."""
         streams = await asyncio.open_connection(*self.place)
         return Wire(self._agent, self._api, self.place, streams)

@@ -78,7 +78,7 @@ class SimulatedPool:
         return True
 
     async def _serve(
-        self, host: str, method: str, body: object, response: "asyncio.Future[object]"
+        self, host: str, method: str, body: object, response: asyncio.Future[object]
     ) -> None:
         await asyncio.sleep(ROUND_TRIP_S)
         while host in self.hung:  # noqa: ASYNC110 -- virtual time

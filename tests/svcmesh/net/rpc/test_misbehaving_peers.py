@@ -341,7 +341,7 @@ def test_server_that_never_reads_uses_bounded_memory_and_is_dropped() -> None:
                 await pool.call(to, raw("echo", b"x" * 100_000), timeout_s=0.001)
             except RpcRefusedError:
                 refused += 1
-            except (RpcTimeoutError, RpcClosedError):
+            except RpcTimeoutError, RpcClosedError:
                 continue
             finally:
                 await asyncio.sleep(0)

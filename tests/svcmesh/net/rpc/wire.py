@@ -18,7 +18,7 @@ class _Raw(Rpc[Any], frozen=True):
     value: Any
 
     @classmethod
-    def from_body_untrusted(cls, body: Any) -> "_Raw":
+    def from_body_untrusted(cls, body: Any) -> _Raw:
         return cls(body)
 
 

@@ -21,7 +21,7 @@ HOST_NAMES = {
 class Issuer:
     """A CA whose certificate is in `file`. It would fail OpenSSL's strict mode."""
 
-    def __init__(self, folder: Path, name: str, *, parent: "Issuer | None" = None) -> None:
+    def __init__(self, folder: Path, name: str, *, parent: Issuer | None = None) -> None:
         self.key, self.name = ec.generate_private_key(ec.SECP256R1()), name
         constraints = x509.BasicConstraints(ca=True, path_length=None)
         self.pem = (parent or self)._sign(name, self.key, [constraints], 1)

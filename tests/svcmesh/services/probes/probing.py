@@ -46,7 +46,7 @@ async def serving(
             request = await reader.readuntil(until)
             writer.write(answer(request))
             await writer.drain()
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         finally:
             writer.close()

@@ -17,7 +17,7 @@ OLD = {"there": CONSUL_PHASES, "back": {CutoverPhase.SVCMESH}}
 
 
 @asynccontextmanager
-async def holding(way: str) -> AsyncIterator[tuple[World, "asyncio.Future[bool]"]]:
+async def holding(way: str) -> AsyncIterator[tuple[World, asyncio.Future[bool]]]:
     """Yield a simulation that has just started pausing requests, and the running attempt.
 
     On exit, check that writes resume and that no acknowledged write was lost.

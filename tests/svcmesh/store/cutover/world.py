@@ -159,7 +159,7 @@ class SvcmeshServers:
 class Leader:
     """A svcmesh server that runs cutover attempts and aborts those of previous leaders."""
 
-    def __init__(self, number: int, world: "World") -> None:
+    def __init__(self, number: int, world: World) -> None:
         self.number, self._world = number, world
         self._running = asyncio.Event()
         self._restoration = ""
@@ -256,7 +256,7 @@ class Leader:
 class _Back:
     """The `Stores` protocol of `cutover/driver.py` for a rollback."""
 
-    def __init__(self, leader: Leader, world: "World") -> None:
+    def __init__(self, leader: Leader, world: World) -> None:
         self._leader, self._world = leader, world
 
     async def close(self) -> None:
@@ -279,7 +279,7 @@ class _Back:
 class Host:
     """A Consul server's host, on which `svcmesh migrate host` stops and restarts Consul."""
 
-    def __init__(self, number: int, world: "World") -> None:
+    def __init__(self, number: int, world: World) -> None:
         self._number, self._world = number, world
         self._since = 0
         """The cutover state version at which the server was stopped or received data."""
@@ -325,7 +325,7 @@ class Native:
 class CoexistenceAgent:
     """An agent in coexistence mode, whose applications write keys and acquire a lock."""
 
-    def __init__(self, name: str, world: "World") -> None:
+    def __init__(self, name: str, world: World) -> None:
         self.name, self._world = name, world
         self.disk = INITIAL_STATE
         self.advertised = INITIAL_STATE

@@ -41,7 +41,7 @@ def run(scenario: Callable[[], Coroutine[Any, Any, None]]) -> None:
     asyncio.run(scenario())
 
 
-def add(batches: WriteBatches, key: str, value: bytes = b"v") -> "asyncio.Future[list[Any]]":
+def add(batches: WriteBatches, key: str, value: bytes = b"v") -> asyncio.Future[list[Any]]:
     return batches.add(KvSet(key, value, 0))
 
 

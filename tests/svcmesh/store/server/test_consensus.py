@@ -92,7 +92,7 @@ class Network:
         self.cut: set[ServerId] = set()
         self.loses: Callable[[Message], bool] = lambda _: False
 
-    def link(self, sender: ServerId) -> "Link":
+    def link(self, sender: ServerId) -> Link:
         return Link(self, sender)
 
     def reaches(self, sender: ServerId, to: ServerId) -> bool:

@@ -17,7 +17,7 @@ class Rounds:
         self.has_leader = True
         self.reads = ReadRounds(self._begin, lambda: is_leader)
 
-    def _begin(self) -> "asyncio.Future[None]":
+    def _begin(self) -> asyncio.Future[None]:
         if not self.has_leader:
             raise NoLeaderError
         self.begun.append(asyncio.get_running_loop().create_future())

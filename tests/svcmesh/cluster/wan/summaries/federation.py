@@ -37,7 +37,7 @@ class SimulatedServer:
     """A server with its WAN gossip member, catalog view and summaries."""
 
     def __init__(
-        self, federation: "SimulatedFederation", datacenter: str, number: int, node_id: str
+        self, federation: SimulatedFederation, datacenter: str, number: int, node_id: str
     ) -> None:
         self.datacenter = datacenter
         self.name = f"s{number}.{datacenter}"
