@@ -2,6 +2,7 @@
 
 import os
 import signal
+from contextlib import suppress
 from pathlib import Path
 
 from tests.interop.processes import wait_until
@@ -56,7 +57,9 @@ class Worker:
 
     def __exit__(self, *_: object) -> None:
         if self.is_running:
-            os.kill(self.pid, signal.SIGKILL)
+            # The script's `sleep` keeps the pipe open for a moment after the script has ended.
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, signal.SIGKILL)
         self._pipe.__exit__()
 
     @property
