@@ -27,7 +27,7 @@ BACKLOG: Final = 256
 _IP_RECVERR: Final = 11
 _IPV6_RECVERR: Final = 25
 _REPORTS: Final = ((socket.SOL_IP, _IP_RECVERR), (socket.IPPROTO_IPV6, _IPV6_RECVERR))
-"""Linux socket options that report ICMP errors. Python 3.11 has no constants for them."""
+"""Linux socket options that report ICMP errors. Other systems have no constants for them."""
 _MSG_ERRQUEUE: Final[int | None] = getattr(socket, "MSG_ERRQUEUE", None)
 """None except on Linux. Other systems use the numbers in `_REPORTS` for different options."""
 _ORIGINS_ICMP: Final = (2, 3)

@@ -71,7 +71,7 @@ class Block[T]:
         self._loop.stop()  # Another thread may still be closing the client.
         self._loop, self._leaving = ClientLoop(self._loop.client), None
         try:
-            # If no thread can start, as in `atexit` on Python 3.12, the lock expires instead.
+            # If no thread can start, as at the limit on tasks, the lock expires instead.
             with suppress(RuntimeError, OSError):
                 self._loop.start()
             if self._loop.is_started:

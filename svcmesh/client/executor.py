@@ -61,5 +61,5 @@ class Executor(ThreadPoolExecutor):
         except RuntimeError:  # Python shuts down all thread pools when the main thread ends.
             try:
                 threads.start_thread(job, self._thread_name)
-            except RuntimeError:  # Python 3.12 then starts no thread either.
+            except RuntimeError:  # No thread can start, as at the limit on tasks.
                 job()

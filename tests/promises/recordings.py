@@ -20,6 +20,4 @@ def _release_number(path):
 
 def extract(recording, folder):
     with tarfile.open(recording) as archive:
-        # Python 3.12 warns without a filter, and 3.11 has none.
-        archive.extraction_filter = lambda member, _: member
-        archive.extractall(folder)
+        archive.extractall(folder, filter="fully_trusted")

@@ -23,7 +23,7 @@ def socket_transport(transport: asyncio.Transport) -> asyncio.Transport:
 
 
 def break_transport_cycle(transport: asyncio.Transport) -> None:
-    """Break the reference cycle that Python 3.11 leaves in a closed socket transport.
+    """Break the reference cycle that asyncio leaves in a socket transport after an abort.
 
     Connections are long-lived, so their objects may be frozen, and a frozen cycle is never
     collected (see `gc_tuning.py`).

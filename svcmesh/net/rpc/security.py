@@ -4,7 +4,6 @@
 """
 
 import ssl
-import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from math import inf
 from typing import Any, Final
@@ -70,10 +69,11 @@ class IncomingTlsPolicy(Struct, frozen=True, kw_only=True):
         """
         if connection is None or not connection.getpeercert():
             return False
-        chain = verified_chain(connection)
+        # A resumed session has no verified chain.
+        chain = connection.get_verified_chain()
         return not chain or self.client_ca in chain or is_from_mesh_ca(chain, self.non_mesh_cas)
 
-    def has_same_tls(self, other: "IncomingTlsPolicy") -> bool:
+    def has_same_tls(self, other: IncomingTlsPolicy) -> bool:
         """Return whether `other` has the same `tls`, `requires_tls` and `server_names`.
 
         If so, existing connections can stay open when one policy replaces the other.
@@ -114,7 +114,7 @@ class OutgoingTlsPolicy(Struct, frozen=True, kw_only=True):
         """Return the certificate names accepted for a datacenter's servers. Empty means any."""
         return server_names(datacenter or self.datacenter, self.domains)
 
-    def explain_failure(self, error: Exception, *, now_utc: float) -> "ConnectionRejection":
+    def explain_failure(self, error: Exception, *, now_utc: float) -> ConnectionRejection:
         """Explain why an outgoing connection failed after the peer was reached.
 
         A peer that rejects this agent's certificate usually disconnects without giving a reason.
@@ -160,19 +160,6 @@ def covers_any(certificate: Mapping[str, Any] | None, names: Iterable[str]) -> b
     Wildcards are expanded, because the Consul agents of that cluster accept them.
     """
     return any(matches(pattern, name) for pattern in dns_names(certificate) for name in names)
-
-
-def verified_chain(connection: ssl.SSLObject) -> list[bytes]:
-    """Return the DER certificates from the peer's own to the trusted CA that vouches for it.
-
-    The result is empty if the handshake verified no certificate, as in a resumed session.
-    """
-    if sys.version_info >= (3, 13):
-        return connection.get_verified_chain()
-    else:  # noqa: RET505 -- mypy skips a branch for other versions only if it is explicit.
-        # Python 3.10 to 3.12 have the same method only on the underlying object.
-        chain = connection._sslobj.get_verified_chain() or ()  # type: ignore[attr-defined]
-        return [ssl.PEM_cert_to_DER_cert(certificate.public_bytes()) for certificate in chain]
 
 
 class ConnectionRejection(Struct, frozen=True):

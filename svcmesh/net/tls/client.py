@@ -28,8 +28,6 @@ SYSTEM_BUNDLES: Final = (
 SYSTEM_DIRECTORIES: Final = ("/etc/ssl/certs", "/etc/pki/tls/certs")
 """Go also trusts every file in these directories, unless `SSL_CERT_DIR` is set."""
 
-_LEGACY_SERVER_CONNECT: Final = 0x4
-"""`ssl.OP_LEGACY_SERVER_CONNECT` of Python 3.12: accept servers that predate RFC 5746."""
 _HOSTNAME_MISMATCH: Final = 62
 """OpenSSL's `X509_V_ERR_HOSTNAME_MISMATCH`."""
 _HASHED_NAME: Final = re.compile(r"[0-9a-f]{8}\.\d+")
@@ -72,10 +70,10 @@ class ClientContext(StandardContext):
         """Create the context. `SSLContext` takes its protocol here, not in `__init__`."""
         context = super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
         StandardContext.check_hostname.__set__(context, False)  # type: ignore[attr-defined]
-        # Trust a CA even if it is not self-signed. Unlike `ssl.create_default_context` since
-        # Python 3.13, do not set VERIFY_X509_STRICT, which rejects many corporate CAs.
+        # Trust a CA even if it is not self-signed. Unlike `ssl.create_default_context`,
+        # do not set VERIFY_X509_STRICT, which rejects many corporate CAs.
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        context.options |= _LEGACY_SERVER_CONNECT
+        context.options |= ssl.OP_LEGACY_SERVER_CONNECT  # Accept servers that predate RFC 5746.
         return context
 
     def skip_verification(self) -> None:

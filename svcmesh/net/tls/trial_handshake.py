@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.net.rpc.security import dns_names, explain_handshake_error, verified_chain
+from svcmesh.net.rpc.security import dns_names, explain_handshake_error
 from svcmesh.net.tls.mesh_ca import is_from_mesh_ca
 
 FLIGHTS_MAX: Final = 4
@@ -37,6 +37,6 @@ class TrialHandshake(Struct, frozen=True):
             return ""
         if self.server_names and set(self.server_names).isdisjoint(dns_names(client.getpeercert())):
             return f"its certificate is not for {' or '.join(self.server_names)}"
-        if is_from_mesh_ca(verified_chain(client), self.non_mesh_cas):
+        if is_from_mesh_ca(client.get_verified_chain(), self.non_mesh_cas):
             return "its certificate is from the mesh CA, which cannot certify a server"
         return ""

@@ -187,11 +187,7 @@ async def test_mesh_ca_cannot_certify_a_server_even_below_the_configured_ca(
 
 
 def test_resumed_session_has_no_verified_chain_and_rules_out_a_server() -> None:
-    resumed: Any = SimpleNamespace(
-        getpeercert=lambda: {"subject": ()},
-        get_verified_chain=list,
-        _sslobj=SimpleNamespace(get_verified_chain=lambda: None),
-    )
+    resumed: Any = SimpleNamespace(getpeercert=lambda: {"subject": ()}, get_verified_chain=list)
     without_certificate: Any = SimpleNamespace(getpeercert=lambda: None)
     assert IncomingTlsPolicy().rules_out_server(resumed)
     assert not IncomingTlsPolicy().rules_out_server(without_certificate)

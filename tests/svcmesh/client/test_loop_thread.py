@@ -188,7 +188,7 @@ def test_atexit_function_can_use_the_executor_and_close_the_client(
 
         @atexit.register
         def finish():
-            if not {can_start_threads}:  # as in Python 3.12
+            if not {can_start_threads}:
                 threading.Thread.start = refuse
             assert client.deregister("old") and client.picker("web").pick().id == "new"
             client.close()

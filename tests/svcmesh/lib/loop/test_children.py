@@ -127,10 +127,9 @@ async def test_id_of_a_session_that_has_ended_gets_no_signal(monkeypatch):
 def test_exit_status_of_a_child_is_known_without_a_new_thread():
     program = """if True:
         import asyncio, threading
-        from svcmesh.lib.loop.children import start_child, wait_for_children_without_threads
+        from svcmesh.lib.loop.children import start_child
 
         async def main():
-            wait_for_children_without_threads(asyncio.get_running_loop())
             threading.Thread.start = None
             raise SystemExit(await (await start_child(["sh", "-c", "exit 7"])).wait())
 

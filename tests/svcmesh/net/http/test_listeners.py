@@ -36,7 +36,7 @@ def tls_config(folder: Path, hcl: str = "") -> AgentConfig:
 
 def client_context(folder: Path, name: str = "") -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=str(folder / "ca.pem"))
-    # The test certificates lack extensions that Python 3.13's strict mode requires.
+    # The test certificates lack extensions that Python's strict mode requires.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if name:
         context.load_cert_chain(folder / f"{name}.pem", folder / f"{name}.key")
