@@ -54,7 +54,8 @@ done
 # Count bytes instead of disk blocks, which depend on the file system.
 size=$(find "$root/usr" -type f -printf '%s\n' | awk '{ kib += int(($1 + 1023) / 1024) } END { print kib }')
 sed "s/@VERSION@/$version/; s/@ARCHITECTURE@/$architecture/; s/@SIZE@/$size/" packaging/debian/control >"$root/DEBIAN/control"
-install -m 755 packaging/debian/{postinst,prerm,postrm} "$root/DEBIAN/"
+install -m 755 packaging/debian/{preinst,postinst,prerm,postrm} "$root/DEBIAN/"
+sed -i "s/@PYTHON_VERSION@/$(<.python-version)/" "$root"/DEBIAN/{preinst,postinst}
 (cd "$root" && find usr -type f -print0 | sort -z | xargs -0 md5sum) >"$root/DEBIAN/md5sums"
 
 rm -f "$output_dir"/svcmesh_*_"$architecture".deb

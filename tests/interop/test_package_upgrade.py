@@ -205,6 +205,7 @@ def test_rolling_package_upgrade_loses_no_write_and_fails_no_dns_query(
             assert_no_query_failed(loads, tmp_path)
             for host in hosts:
                 assert_nothing_is_lost(host, loads)
+                assert len(host.machine.shell("ls -d /usr/lib/svcmesh/lib/*python3.*").split()) == 1
                 assert (is_allowed(host, "api"), is_allowed(host, "other")) == (True, False)
                 assert host.http("/v1/agent/connect/ca/roots")["ActiveRootID"] == root_id
                 assert host.http("/v1/agent/connect/ca/leaf/api")["Service"] == "api"
