@@ -78,10 +78,8 @@ def fetch(request: urllib.request.Request | str, *, timeout_s: float = PATIENCE_
             return bytes(response.read())
     except urllib.error.HTTPError as error:
         with error:
-            body = error.read()
-        raise urllib.error.HTTPError(
-            error.url, error.code, error.reason, error.headers, io.BytesIO(body)
-        ) from None
+            error.read = io.BytesIO(error.read()).read
+        raise
 
 
 class Child:

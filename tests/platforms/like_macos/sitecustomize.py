@@ -73,6 +73,7 @@ socket.TCP_KEEPALIVE = socket.TCP_KEEPIDLE
 for module, names in LINUX_NAMES.items():
     for name in names.split():
         vars(module).pop(name, None)
+os.process_cpu_count = os.cpu_count
 selectors.DefaultSelector = selectors.PollSelector
 setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES, 0))
 resource.setrlimit = setrlimit
