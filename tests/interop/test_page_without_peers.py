@@ -40,6 +40,7 @@ def test_agent_shows_what_it_knows_and_says_why_the_rest_is_missing(tmp_path):
         page.wait_for("shop-1", NOTE)
         assert "shop-1" in run("why", "shop.service.consul")
 
+        page.may_fail.append("/ui/assets/")  # Scripts for other views may still be loading.
         agent.kill()
         agent.begin()
         wait_until(lambda: agent.http("/v1/catalog/service/exporter"), what=agent.output)
