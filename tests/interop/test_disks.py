@@ -65,8 +65,7 @@ def failed_registration(agent: Svcmesh, name: str) -> tuple[int, str]:
     with pytest.raises(urllib.error.HTTPError) as caught:
         # Larger than the free space in the journal's last page.
         agent.register(Name=name, Meta={f"k{number}": "x" * 500 for number in range(20)})
-    with caught.value as answer:
-        return answer.code, answer.read().decode()
+    return caught.value.code, caught.value.read().decode()
 
 
 def services(agent: Svcmesh) -> set[str]:

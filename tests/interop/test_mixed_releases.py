@@ -361,8 +361,7 @@ def test_upgraded_client_keeps_two_old_clusters_apart(tmp_path: Path, old: Path)
             wait_for_db(client, production)
             with pytest.raises(urllib.error.HTTPError) as refused:
                 staging.http(f"/v1/agent/join/{client.address}", method="PUT")
-            with refused.value as response:
-                assert b"unrelated" in response.read()
+            assert b"unrelated" in refused.value.read()
             client.interrupt()
         client.log.unlink()
         # The earlier release reads the files that name the cluster and the node IDs.

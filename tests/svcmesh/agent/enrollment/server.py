@@ -42,8 +42,7 @@ class Server:
         try:
             response = await asyncio.to_thread(fetch, Request(url, content, headers, method=method))
         except HTTPError as error:
-            with error:
-                raise ApiError(f"{error.code} {error.read().decode()}") from None
+            raise ApiError(f"{error.code} {error.read().decode()}") from None
         return response if path == "/v1/snapshot" else json.loads(response or "null")
 
     async def token(self, role: str, **fields: object) -> JoinToken:
