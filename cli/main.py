@@ -10,6 +10,7 @@ from svcmesh.lib.loop.gc_tuning import freezing_new_objects
 
 from .errors import CommandError
 from .installation import require_one_release
+from .pidfd import pidfd_open
 
 INTERRUPTED_STATUS: Final = 130
 
@@ -53,6 +54,8 @@ def main(argv: Sequence[str] | None = None) -> int:
 def _run(argv: Sequence[str] | None) -> int:
     if argv is None:
         _handle_early_signals(sys.argv[1:])
+        if sys.platform == "linux":
+            vars(os).setdefault("pidfd_open", pidfd_open)
     # Collecting garbage during these imports and again at exit would add 7% to a short command.
     with freezing_new_objects():
         import click

@@ -8,7 +8,6 @@ from pathlib import Path
 
 from .copies import is_damaged_copy, lock_if_copy
 from .environment import restore_environment
-from .pidfd import pidfd_open
 
 status: int | None = None
 
@@ -28,7 +27,6 @@ def _exit_without_teardown() -> None:
 
 
 restore_environment()
-vars(os).setdefault("pidfd_open", pidfd_open)
 lock_if_copy(Path(sys.prefix))
 # Commands that name this program, such as `consul-link`, need the launcher and not this module.
 sys.argv[:2] = [os.path.abspath(sys.argv[1])]

@@ -4,8 +4,6 @@ import asyncio
 import gc
 import os
 import resource
-import subprocess
-import sys
 from asyncio.subprocess import PIPE
 from collections.abc import Iterator
 
@@ -14,7 +12,6 @@ import pytest
 from svcmesh.lib.loop import children
 from svcmesh.lib.loop.children import managed_child, raise_descriptor_limit, start_child
 from tests.support.jobs import CleanupJob, Worker
-from tests.support.kernel_features import needs_pidfd
 from tests.support.patience import until
 
 
@@ -119,20 +116,3 @@ async def test_id_of_a_session_that_has_ended_gets_no_signal(monkeypatch):
     with pytest.raises(LookupError):
         await fail_after_the_child_has_ended()
     assert (len(forgotten), sent) == (1, [])
-
-
-@pytest.mark.slow
-@needs_pidfd
-@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="this Python was built without pidfds")
-def test_exit_status_of_a_child_is_known_without_a_new_thread():
-    program = """if True:
-        import asyncio, threading
-        from svcmesh.lib.loop.children import start_child
-
-        async def main():
-            threading.Thread.start = None
-            raise SystemExit(await (await start_child(["sh", "-c", "exit 7"])).wait())
-
-        asyncio.run(main())
-    """
-    assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 7

@@ -1,4 +1,4 @@
-"""Supplies `os.pidfd_open`, which the bundle's Python lacks because it was built for old systems.
+"""Supplies `os.pidfd_open`, which conda-forge's Python lacks because it is built for old systems.
 
 Without that function, asyncio needs a thread to wait for each child process. At the limit on tasks,
 a watch's handler could then be started without its input.
