@@ -38,7 +38,7 @@ mv "$(realpath "$work"/env/lib/python3.??)" "$bundle/lib/"
 stdlib=$(echo "$bundle"/lib/python3.*)
 
 run_python() { "$builder/bin/python3" -B -s -P "$@"; }
-run_python -m zipfile --extract "$stdlib"/ensurepip/_bundled/pip-*.whl "$builder"/lib/python3.??/site-packages
+run_python -m zipfile --extract "$builder"/lib/python3.??/ensurepip/_bundled/pip-*.whl "$builder"/lib/python3.??/site-packages
 pip_install() {
     run_python -m pip install --quiet --no-cache-dir --no-compile --root-user-action=ignore \
         --no-warn-script-location --no-deps --only-binary :all: --require-hashes "$@"
@@ -51,7 +51,7 @@ run_python "$here/licenses.py" "$work/env" "$stdlib/site-packages" >"$bundle/THI
 
 # Remove what svcmesh does not use, including the modules whose libraries are not bundled.
 rm -rf "$stdlib"/{site-packages/bin,config-*,curses,dbm,ensurepip,idlelib,pydoc_data,sqlite3,test,tkinter,turtle*,*.orig} \
-    "$stdlib"/lib-dynload/{_bz2,_ctypes_test,_curses,_lzma,_sqlite3,_test,_tkinter,_uuid,_xx,readline,xx}* \
+    "$stdlib"/lib-dynload/{_bz2,_ctypes_test,_curses,_lzma,_sqlite3,_test,_tkinter,_uuid,_xx,_zstd,readline,xx}* \
     "$stdlib"/site-packages/*.dist-info/RECORD
 # botocore describes hundreds of APIs. Keep the current one of EC2, and those that provide credentials.
 apis=$stdlib/site-packages/botocore/data
