@@ -307,7 +307,7 @@ def dial(
     class Mute(asyncio.Protocol):
         def connection_made(self, transport: asyncio.BaseTransport) -> None:
             assert isinstance(transport, asyncio.Transport)
-            # Pause after reading has started, because early Python 3.11 releases ignore it before.
+            # Pause after reading has started.
             asyncio.get_running_loop().call_soon(transport.pause_reading)
             transport.write(answer)
             made.append(transport)
