@@ -30,7 +30,7 @@ def large_catalog(program: Program) -> Iterator[list[Agent]]:
             yield agents
             return
         is_loaded = multiprocessing.Event()
-        hosts = multiprocessing.Process(target=lambda: asyncio.run(_simulate_hosts(is_loaded)))
+        hosts = multiprocessing.Process(target=_run_hosts, args=(is_loaded,))
         hosts.start()
         try:
             wait_for(lambda _: is_loaded.is_set(), agents[0])
@@ -43,6 +43,10 @@ def has_synced(agent: Agent) -> bool:
     # Unlike a service lookup, which a server may answer, this request waits for the sync.
     agent.http("/v1/health/state/warning?consistent")
     return len(agent.http(f"/v1/health/service/{SERVICES[-1]}?passing")) == INSTANCES_PER_SERVICE
+
+
+def _run_hosts(is_loaded: Event) -> None:
+    asyncio.run(_simulate_hosts(is_loaded))
 
 
 async def _simulate_hosts(is_loaded: Event) -> None:

@@ -79,16 +79,14 @@ def measure(agents: list[Agent], options: argparse.Namespace) -> dict[str, objec
     agent, names = agents[0], [f"svc{number}" for number in range(options.services)]
     for name in names:
         agent.register(name)
-    ready, responses, changes = (
-        multiprocessing.Event(),
-        multiprocessing.Value("L", 0),
-        multiprocessing.Value("L", 0),
-    )
+    # The other start methods would have to pickle `agent`.
+    fork = multiprocessing.get_context("fork")
+    ready, responses, changes = fork.Event(), fork.Value("L", 0), fork.Value("L", 0)
     load = [
-        multiprocessing.Process(
+        fork.Process(
             target=watch_services, args=(agent, names, options.watchers, ready, responses)
         ),
-        multiprocessing.Process(target=change, args=(agent, names, options.changes, changes)),
+        fork.Process(target=change, args=(agent, names, options.changes, changes)),
     ]
     try:
         load[0].start()
