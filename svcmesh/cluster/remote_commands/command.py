@@ -64,6 +64,8 @@ class PollCommand(LenientNodeRpc[DispatchedCommand | None], frozen=True):
     """A client agent's long poll for its next command. The response is None on a timeout."""
 
     METHOD = "errand.fetch"
+    # Denying the response would lose its command, for example after the agent's token was rotated.
+    IS_WRITE = True
 
     last: Outcome | None
     """The outcome of the previous command."""

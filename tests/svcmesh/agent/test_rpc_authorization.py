@@ -314,3 +314,30 @@ def test_with_enforcement_an_agent_reports_only_for_its_own_node(node: str) -> N
     with suppress(RpcError):
         server.call("agent", "acl.report", [node, True, []])
     assert bool(server.written) is (node == "n1")
+
+
+@pytest.mark.parametrize(
+    ("operation", "later_rules", "is_denied"),
+    [
+        (["configuration", ["default"], 1], "", True),
+        (["configuration", ["default"], 1], "operator:r", False),
+        (["transfer", [""], 1], "", False),
+    ],
+)
+async def test_only_a_read_is_denied_if_its_token_loses_the_permission_during_the_call(
+    operation, later_rules, is_denied
+):
+    tokens = Tokens({"operator": "operator:w"})
+    tokens.find_latest = tokens.find
+    own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
+    resolver = new_acl_resolver(own, tokens, node_name="n1", provisional=tokens)
+
+    async def handle(*_):
+        tokens.by_secret = Tokens({"operator": later_rules}).by_secret
+        return "response"
+
+    methods = authorized_methods(RaftOperation.handled_by(handle), resolver)
+    TOKEN.set("operator")
+    outcome = await outcome_of(methods.calls[RaftOperation.METHOD](operation, 1.0))
+    assert isinstance(outcome, RpcError) is is_denied
+    assert ("Permission denied" if is_denied else "response") in str(outcome)
