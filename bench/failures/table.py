@@ -34,8 +34,17 @@ def start(scenario: str, cluster: Cluster) -> None:
 def measure(scenario: str, cluster: Cluster, rounds: int) -> dict[str, str]:
     """Return the cells of one scenario and program, by the title of their row."""
     outcomes = defaultdict[str, list[Outcome]](list)
-    for _ in range(rounds):
-        cluster.settle()
+    for finished in range(rounds):
+        try:
+            cluster.settle()
+        except SystemExit as error:
+            if not finished:
+                raise
+            # Consul does not always recover. Keep the results of its earlier rounds.
+            print(
+                f"{cluster.command}: {scenario}: only {finished} rounds: {error}", file=sys.stderr
+            )
+            break
         for title, outcome in SCENARIOS[scenario](cluster).items():
             print(f"{cluster.command}: {title}: {summary([outcome])}", file=sys.stderr)
             outcomes[title].append(outcome)
