@@ -120,6 +120,7 @@ def test_lookup_without_a_result_counts_as_failed(cluster):
     assert score_schedule(cluster, schedule)["failed"] >= 3
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="the simulated kernel needs Linux")
 def test_gradual_partition_is_listed_as_worse_in_1_6_0():

@@ -33,6 +33,7 @@ def test_names_follow_the_reachable_datacenters(cluster, name):
     assert run_schedule(cluster, f"{START}; {SCHEDULES[name]}") == {}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2])
 def test_random_schedule_violates_no_invariant(cluster, seed):
     assert run_schedule(cluster, random_schedule(seed)) == {}

@@ -9,6 +9,7 @@ from tests.simulation.model.schedules import matrix_schedule
 CASES = [(name, role) for name, event in EVENTS.items() for role in event.roles.split()]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("settings", ["default", "init"])
 @pytest.mark.parametrize(("event", "role"), CASES)

@@ -25,6 +25,7 @@ def replay(*arguments):
     return re.search(r"trace=(\w+)", done.stdout)[1]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="the simulated kernel needs Linux")
 def test_one_seed_gives_the_same_trace_twice_and_another_seed_does_not():

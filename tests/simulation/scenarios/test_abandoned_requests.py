@@ -46,6 +46,7 @@ def checks_of(target):
     return [{"name": f"check-{number}", **probe, **timing} for number, probe in enumerate(probes)]
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_impatient_clients_leave_no_reference_cycles(cluster):
     s1, s2, s3, c1, t1 = nodes = cluster.start("s1 s2 s3 c1 t1", secure=True)

@@ -60,6 +60,7 @@ def assert_no_failover(cluster, seconds, names="c1 s1"):
             assert cluster[name].dns("web.service") == REMOTE, name
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("servers", ["s1 t1", "s1 s2 s3 t1 t2 t3"])
 def test_spikes_and_packet_loss_cause_no_failover(cluster, servers):
     start(cluster, f"{servers} c1 d1", 0.3)
@@ -72,6 +73,7 @@ def test_spikes_and_packet_loss_cause_no_failover(cluster, servers):
     assert_no_failover(cluster, 60)
 
 
+@pytest.mark.long
 def test_faults_of_single_servers_cause_no_failover(cluster):
     start(cluster, "s1 s2 s3 t1 t2 t3 c1 d1", 0.3)
     for server in cluster.servers("dc2"):
