@@ -25,6 +25,7 @@ from tests.interop.sandbox import FOLDER, sandboxed
 pytestmark = pytest.mark.interop
 
 
+@pytest.mark.long
 @sandboxed
 def test_guarantees_hold_through_network_and_server_faults(seed: int) -> None:
     rng = Random(seed)

@@ -182,6 +182,7 @@ def test_timed_out_script_keeps_its_output(tmp_path, program) -> None:
         )
 
 
+@pytest.mark.long
 def test_registering_again_restarts_the_time_until_deregistration(tmp_path) -> None:
     """Both programs wait at least a minute, and Consul up to 30 seconds more."""
     check = {"TCP": "127.0.0.1:1", "Interval": "1s", "DeregisterCriticalServiceAfter": "1m"}

@@ -93,6 +93,7 @@ def target_health() -> dict[str, str]:
     return {one["discoveredLabels"]["__address__"]: one["health"] for one in active}
 
 
+@pytest.mark.long
 def test_targets_are_discovered_through_the_http_api(
     agent: Svcmesh, target: int, tmp_path: Path
 ) -> None:

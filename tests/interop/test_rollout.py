@@ -12,6 +12,7 @@ from tests.interop.rollout import HOSTS, SERVERS, Host, roll_out
 pytestmark = pytest.mark.interop
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("server", SERVERS)
 def test_no_request_fails_while_every_instance_is_replaced(server: str, tmp_path: Path) -> None:
     load = roll_out(server, tmp_path, rate=9)

@@ -102,6 +102,7 @@ def prometheus(path):
     return json.loads(fetch(f"http://127.0.0.1:9090/api/v1/{path}"))["data"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("server_count", [1, 3])
 def test_only_failures_are_critical_and_last_until_the_repair(cluster, tmp_path, server_count):
     first = cluster.first_server()
