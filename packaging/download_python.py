@@ -4,6 +4,7 @@ The Makefile runs this with the system's Python, if that is too old for svcmesh.
 """
 
 import asyncio
+import os
 import sys
 
 from rattler import VirtualPackage, install, solve
@@ -18,3 +19,5 @@ async def main(version: str, directory: str) -> None:
 
 if __name__ == "__main__":
     asyncio.run(main(*sys.argv[1:]))
+    # On a busy machine, rattler's threads can abort the process while the interpreter shuts down.
+    os._exit(0)
