@@ -100,6 +100,7 @@ def test_other_waits_after_a_new_name_or_address_are_found(cluster, monkeypatch,
 
 
 @pytest.mark.long
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("server_count", "steps", "skipped_count", "violations"),
     [

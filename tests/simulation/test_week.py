@@ -19,6 +19,7 @@ def test_random_week_violates_no_invariant(cluster, settings, seed):
     assert run_schedule(cluster, random_schedule(seed, settings), promtool=PROMTOOL) == {}
 
 
+@pytest.mark.long
 @slow
 @pytest.mark.parametrize("start", ["week default s1 c1 c2", "week init s1 s2 s3 c1 c2"])
 def test_week_with_every_event_violates_no_invariant(cluster, start):

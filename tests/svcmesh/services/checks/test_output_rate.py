@@ -40,6 +40,7 @@ def test_datacenter_rate_estimated_from_one_agent(
     assert rate(bench, seconds) * total / 50 == pytest.approx(per_s, rel=0.12)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_100_000_checks_publish_ten_outputs_per_second() -> None:
     # Long intervals keep the number of simulated runs manageable.
