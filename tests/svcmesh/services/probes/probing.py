@@ -57,6 +57,9 @@ async def serving(
     try:
         yield server.sockets[0].getsockname()[1]
     finally:
+        # asyncio leaks a connection that the server has accepted but not set up when it closes.
+        asyncio.get_running_loop().remove_reader(server.sockets[0])
+        await asyncio.sleep(0)
         server.close()
 
 
