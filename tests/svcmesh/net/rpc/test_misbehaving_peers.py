@@ -24,6 +24,7 @@ from svcmesh.net.rpc import (
 from svcmesh.net.rpc.errors import RpcClosedError, RpcRefusedError, RpcTimeoutError
 from svcmesh.net.rpc.serving import DEADLINE_S_MAX, seconds_untrusted
 from tests.support.builders import new_rpc_pool, new_rpc_server
+from tests.support.listeners import close_listener
 from tests.support.networks import needs_ipv6
 from tests.svcmesh.net.rpc.wire import raw
 
@@ -310,9 +311,6 @@ def dial(
             # Pause after reading has started.
             asyncio.get_running_loop().call_soon(transport.pause_reading)
             transport.write(answer)
-            made.append(transport)
-
-    made: list[asyncio.Transport] = []
 
     async def main() -> None:
         listener = await asyncio.get_running_loop().create_server(Mute, "127.0.0.1", 0)
@@ -322,9 +320,8 @@ def dial(
                 await scenario(pool, listener.sockets[0].getsockname()[:2])
         finally:
             await pool.close()
-            for transport in made:
-                transport.abort()
-            listener.close()
+            await close_listener(listener)
+            listener.abort_clients()
             await listener.wait_closed()
 
     asyncio.run(main())

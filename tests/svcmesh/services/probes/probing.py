@@ -10,6 +10,7 @@ from svcmesh.services.checks.runner import run_probe
 from svcmesh.services.definitions.checks import CheckDefinition, Probe
 from svcmesh.services.probes.dialing import Dialer
 from svcmesh.services.probes.kind import ProbeResult
+from tests.support.listeners import close_listener
 
 Answer = Callable[[bytes], bytes]
 
@@ -57,10 +58,7 @@ async def serving(
     try:
         yield server.sockets[0].getsockname()[1]
     finally:
-        # asyncio leaks a connection that the server has accepted but not set up when it closes.
-        asyncio.get_running_loop().remove_reader(server.sockets[0])
-        await asyncio.sleep(0)
-        server.close()
+        await close_listener(server)
 
 
 def http(status: str, body: bytes = b"", *headers: str) -> bytes:
