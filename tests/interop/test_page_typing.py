@@ -99,6 +99,8 @@ def test_text_typed_during_a_slow_save_survives_a_reload(agent, open_tab, proxy,
     page.type("+later")
     response.release()
     is_done = "!location.pathname.endsWith('create') && document.querySelector('.do:enabled')"
+    if kind == "key":  # Its button stays enabled during a save, so only the draft shows the end.
+        is_done += """ && Object.values(sessionStorage).join().includes('"original":"sent"')"""
     wait_until(lambda: page.run(f"Boolean({is_done})"), what=page.text)
     text = reload(page, "Not saved yet")
     assert page.run(f"document.querySelector('{selector}').value") == "sent+later"
