@@ -86,6 +86,8 @@ class SelfAuthorizingRpc[Result](Rpc[Result], frozen=True):
     """An RPC whose handler authorizes the caller and filters the response itself."""
 
     CALLERS = AllowedCallers.AUTHORIZED
+    IS_WRITE: ClassVar[bool] = False
+    """Whether the call has an effect."""
 
     @classmethod
     def handled_by(  # type: ignore[override]  # so that a handler cannot omit the caller

@@ -16,6 +16,7 @@ class ApplyWrites(SelfAuthorizingRpc[list[Any]], frozen=True):
     """A batch of commands for the leader. The response has one result for each (`batches.py`)."""
 
     METHOD = "store.writes"
+    IS_WRITE = True
 
     writes: list[bytes]
     """The commands, encoded separately so that a malformed one does not fail the rest."""
@@ -52,6 +53,7 @@ class RenewSession(SelfAuthorizingRpc[PackedSession | None], frozen=True):
     """Resets a session's TTL on the leader. The response is the session, if it exists."""
 
     METHOD = "session.renew"
+    IS_WRITE = True
 
     session_id: str
     hops: int

@@ -328,7 +328,7 @@ async def test_only_a_read_is_denied_if_its_token_loses_the_permission_during_th
     operation, later_rules, is_denied
 ):
     tokens = Tokens({"operator": "operator:w"})
-    tokens.find_latest = tokens.find
+    tokens.find_latest, tokens.has_undecided_entries = tokens.find, False
     own = AgentTokenStore(load_config({"dev": True}, []).acl, GroupCommitter(DataDir(None)))
     resolver = new_acl_resolver(own, tokens, node_name="n1", provisional=tokens)
 
