@@ -45,6 +45,24 @@ def test_dialog_groups_failed_members_and_counts_the_untested_ones(tmp_path: Pat
         assert "gone0 and 15 more" in page.text("dialog")
 
 
+def test_dialog_shows_a_cause_in_full_and_counts_the_other_clients(tmp_path):
+    agent = Svcmesh("n1", "127.0.173.1", tmp_path, "-ui")
+    with killed_on_exit(agent), Browser(tmp_path) as browser:
+        agent.wait_until_up()
+        output = 'up: 400 Bad Request: {"message":"bad key"}; disk: disk full'
+        cause = {"Text": output, "Count": 1, "Node": "n1"}
+        details = {"Text": "is down", "Advice": "", "Causes": [cause], "CauseCount": 1}
+        report = agent.http("/v1/agent/doctor") | {
+            "Problems": [f"web: is down ({output})"],
+            "Details": [details | {"Clients": ["a", "b"], "ClientCount": 3}],
+        }
+        page = browser.open(f"http://{agent.address}:8500/ui/dc1/nodes")
+        open_dialog(page, report)
+        text = page.wait_for("web: is down", selector="dialog")
+        assert f"n1: {output}" in text
+        assert "Looked up by 3 clients since then: a, b and 1 more" in text
+
+
 def test_dialog_formats_advice_like_the_first_page_and_quotes_a_check_literally(tmp_path):
     agent = Svcmesh("n1", "127.0.173.1", tmp_path, "-ui")
     with killed_on_exit(agent), Browser(tmp_path) as browser:

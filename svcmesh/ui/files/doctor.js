@@ -80,10 +80,14 @@ function problem(line, { Text: text, Causes: causes = [], Advice: advice, ...det
   return h(
     "li",
     line.slice(0, line.indexOf(`${text} (`) + text.length),
-    causes.map((cause) => h("p.output", describeCause(cause))),
+    causes.map((cause) => h("p.output", describeCause(cause, cause.Text))),
     more > 0 && h("p.about", `and ${more} more`),
     clients.length > 0 &&
-      h("p.about", `Looked up by ${count(clientCount, "client")}, such as ${clients.join(", ")}`),
+      h(
+        "p.about",
+        `Looked up by ${count(clientCount, "client")} since then: ${clients.join(", ")}`,
+        clientCount > clients.length ? ` and ${clientCount - clients.length} more` : null,
+      ),
     steps,
   );
 }
