@@ -150,11 +150,35 @@ def test_response_of_a_proxy_is_not_taken_for_data(agent, open_tab, proxy, statu
     page.wait_for("present")
 
 
-def test_pages_work_behind_a_proxy_that_blocks_the_agent_endpoints(agent, open_tab, proxy):
+@pytest.mark.parametrize("status", [403, 503])
+def test_pages_work_behind_a_proxy_that_blocks_the_agent_endpoints(agent, open_tab, proxy, status):
     register(agent, "shielded", "shielded")
-    proxy.error_prefix, proxy.error_status, proxy.error_page = "/v1/agent/", 403, "<html></html>"
+    proxy.error_prefix, proxy.error_status, proxy.error_page = "/v1/agent/", status, "<html></html>"
     page = open_tab("dc1/nodes/shielded", "192.0.2.7", "Not available", via=proxy)
     assert "A proxy" not in visit(page, "dc1/services/shielded", "shielded.service.consul")
+
+
+def test_datacenter_is_known_behind_a_proxy_that_blocks_the_agents_settings(open_tab, proxy):
+    proxy.error_prefix, proxy.error_status, proxy.error_page = "/v1/agent/self", 405, "no"
+    page = open_tab("dc1/nodes", via=proxy)
+    assert "A proxy" not in page.wait_for("Diagnose")
+
+
+def test_stale_key_is_shown_if_a_proxy_replaces_the_error_for_a_missing_leader(agent, open_tab):
+    agent.raw("kv/kept", b"1")
+    page = open_tab("dc1/kv/kept/edit", "Revision")
+    page.run("""const ask = window.fetch;
+        window.fetch = async (url, more) => {
+            if (!url.includes("/kv/")) return ask(url, more);
+            if (!url.includes("stale")) return new Response("<html></html>", { status: 500 });
+            const response = await ask(url, more);
+            const headers = new Headers(response.headers);
+            headers.set("X-Consul-KnownLeader", "false");
+            headers.set("X-Svcmesh-Server", "s1");
+            return new Response(response.body, { headers });
+        }""")
+    refresh(page)
+    assert "A proxy" not in page.wait_for("Stale data from s1", "Revision")
 
 
 def test_script_error_is_shown_as_an_error(open_tab):
