@@ -9,8 +9,6 @@ pytestmark = pytest.mark.slow
 
 MANAGEMENT = {"Policies": [{"Name": "global-management"}]}
 NO_POLICIES = {"Policies": []}
-NOTICED_S = 0.4
-"""The time in which followers notice that heartbeats are missing. No election ends that soon."""
 
 
 def change_and_die(cluster, token, method, body=None):
@@ -23,7 +21,7 @@ def change_and_die(cluster, token, method, body=None):
     leader.kill()
     for follower in followers:
         follower.sync_s = SYNC_S
-    cluster.advance(NOTICED_S)
+    cluster.advance(0.05)  # No election ends that soon.
 
 
 @pytest.mark.parametrize(

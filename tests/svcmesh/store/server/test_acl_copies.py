@@ -92,6 +92,25 @@ async def test_logged_acls_are_unknown_until_a_restore_is_committed(end):
         assert (await hinted(server), logged(server)) == ({"a"}, {"restored"})
 
 
+@pytest.mark.parametrize("change", [delete("a"), RestoreEnd("id")])
+@in_virtual_time
+async def test_change_counts_as_unapplied_until_it_is_replaced_or_committed(change):
+    async with restarted(committed=[create("a")]) as server:
+        await server.catch_up()
+
+        async def has_changes_after(*commands, **options):
+            server.hear_leader(*commands, **options)
+            await asyncio.sleep(1)
+            return server.logged_acls.has_unapplied_changes()
+
+        assert not await has_changes_after(KEY, commits=False)
+        assert await has_changes_after(change, commits=False)
+        assert await has_changes_after(KEY, commits=False)
+        assert not await has_changes_after(KEY, KEY, KEY, after=1, term=3, commits=False)
+        assert await has_changes_after(change, KEY, KEY, after=1, term=4, commits=False)
+        assert not await has_changes_after(term=4)
+
+
 @in_virtual_time
 async def test_hint_for_another_log_is_ignored():
     async with restarted(snapshot=[create("a")], committed=[create("b")], hint_term=2) as server:
