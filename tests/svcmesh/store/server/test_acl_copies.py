@@ -109,6 +109,7 @@ async def test_change_counts_as_unapplied_until_it_is_replaced_or_committed(chan
         assert not await has_changes_after(KEY, KEY, KEY, after=1, term=3, commits=False)
         assert await has_changes_after(change, KEY, KEY, after=1, term=4, commits=False)
         assert not await has_changes_after(term=4)
+        assert not await has_changes_after(change, term=4)
 
 
 @in_virtual_time
