@@ -6,7 +6,7 @@ An origin is a simulated member that owns catalog records and only answers pings
 answers for all origins, on addresses in 127.1/16. A loader member sends every origin's records to
 the first agent over the catalog protocol, and leaves. A second agent then joins the first. The
 script reports the first agent's memory, the time from the second agent's start until it has every
-instance, and its ping latency during that time.
+instance, its ping latency during that time, and its cost of listing all checks.
 
     python -m bench.catalog.scale --origins 5000 --instances 1 --changes 3000 --rate 300
 
@@ -69,6 +69,7 @@ MEMBERS_PER_PACKET = 20
 IP_PKTINFO = 8
 PROBE_INTERVAL_S = 0.02
 SETTLE_S = 10.0
+READS = 5
 
 
 def origin_id(number: int) -> NodeId:
@@ -431,6 +432,26 @@ async def measure_changes(
     }
 
 
+async def measure_check_list(pid: int) -> dict[str, float]:
+    """Measure the second agent's cost to list all checks, as Fabio does after every change."""
+
+    def change_and_read(number: int) -> int:
+        api = f"http://{SECOND}:8500/v1"
+        check = json.dumps({"Name": f"new-{number}", "TTL": "1h"}).encode()
+        change = urllib.request.Request(f"{api}/agent/check/register", check, method="PUT")
+        urllib.request.urlopen(change, timeout=30).close()
+        with urllib.request.urlopen(f"{api}/health/state/any", timeout=30) as response:
+            return len(response.read())
+
+    before_s, before_mb = cpu_s(pid), rss_mb(pid)
+    sizes = [await asyncio.to_thread(change_and_read, number) for number in range(READS)]
+    return {
+        "response_mb": round(sizes[-1] / 1e6, 1),
+        "cpu_s_per_read": round((cpu_s(pid) - before_s) / READS, 2),
+        "added_memory_mb": round(rss_mb(pid) - before_mb),
+    }
+
+
 async def measure(options: argparse.Namespace, folder: Path) -> dict[str, object]:
     origins = Origins()
     processes = [start(options.name, FIRST, folder, options, "-server", "-bootstrap-expect=1")]
@@ -464,6 +485,7 @@ async def measure(options: argparse.Namespace, folder: Path) -> dict[str, object
                 "p99": round(1e3 * latencies_s[int(len(latencies_s) * 0.99)], 1),
                 "slowest": round(1e3 * max(latencies_s[-1], origins.unanswered_s()), 1),
             },
+            "check_list": await measure_check_list(processes[1].pid),
         }
     finally:
         for process in processes:

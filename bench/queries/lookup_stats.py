@@ -110,7 +110,12 @@ async def measure_reports(server: Agent, count: int, rows: int, seconds: int) ->
     began_cpu_s = server.cpu_s()
     found = server.http(f"/v1/lookups?service={SERVICES[0]}")["Lookups"]
     print(f"  one service's {len(found)} clients: {server.cpu_s() - began_cpu_s:.2f} s of CPU time")
+    began_cpu_s = server.cpu_s()
+    server.http("/v1/lookups?by-service")
+    print(f"  the web UI's client counts: {server.cpu_s() - began_cpu_s:.2f} s of CPU time")
+    before_mb = server.rss_mb()
     assert len(server.http("/v1/lookups")["Lookups"]) == count * rows
+    print(f"  all rows: a peak of {server.peak_rss_mb() - before_mb:.0f} MB more memory")
     for agent in agents:
         await agent.pool.close()
 
