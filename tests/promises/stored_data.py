@@ -58,6 +58,11 @@ WRITES = [
     ),
     (
         "c1",
+        "PUT agent/service/register",
+        {"Name": "api", "Ports": [{"Name": "http", "Port": 8080, "Default": True}]},
+    ),
+    (
+        "c1",
         "PUT catalog/register",
         {"Node": "legacy", "Address": "127.0.0.77", "Service": {"Service": "mail", "Port": 25}},
     ),
