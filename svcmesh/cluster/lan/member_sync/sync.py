@@ -32,7 +32,7 @@ from svcmesh.cluster.lan.member_sync.messages import (
     Response,
 )
 from svcmesh.cluster.lan.servers import ServerLiveness, known_server
-from svcmesh.cluster.lan.tags import syncs_members
+from svcmesh.cluster.lan.tags import runs_supported_release
 from svcmesh.config import AgentConfig
 from svcmesh.lib.loop.events import is_set_within
 
@@ -87,7 +87,7 @@ class MemberSync:
         def usable(members: Iterable[Member]) -> list[MemberName]:
             others = (one for one in members if one.name != self._config.node_name)
             alive = (one for one in others if one.status is MemberStatus.ALIVE)
-            return [one.name for one in alive if syncs_members(one.tags)]
+            return [one.name for one in alive if runs_supported_release(one.tags)]
 
         return usable(self._lan.servers) or usable(self._pool.members())
 
