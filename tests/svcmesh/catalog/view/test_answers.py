@@ -3,9 +3,9 @@
 import pytest
 
 from dnsserver import ServiceAnswer
-from svcmesh.catalog.records import NodeRecord, ServiceRecord, TaggedAddress
+from svcmesh.catalog.records import NamedPort, NodeRecord, ServiceRecord, TaggedAddress
 from svcmesh.catalog.replica.changes import ExternalNode
-from svcmesh.catalog.view.answers import instance_answer
+from svcmesh.catalog.view.answers import at_port, instance_answer
 from tests.svcmesh.api.fakes import FakeAgent, config
 
 
@@ -40,3 +40,14 @@ async def test_other_datacenters_get_the_wan_addresses_of_an_ipv6_instance_with_
 ) -> None:
     found = answer("fd00::1", tagged, prefers_wan=True)
     assert (found.address, found.lan_ipv4, found.lan_ipv6, found.port) == (*expected, 80)
+
+
+@pytest.mark.parametrize(("name", "expected"), [(None, 443), ("http", 443), ("admin", 90)])
+async def test_wan_port_replaces_only_the_default_port(name: str | None, expected: int) -> None:
+    agent, owner = FakeAgent(config()), ExternalNode("a")
+    ports = NamedPort("http", 80, True), NamedPort("admin", 90, False)
+    tagged = {"wan": TaggedAddress("192.0.2.1", 443)}
+    agent.change(owner, NodeRecord("a", "10.0.0.9", "dc1"))
+    agent.change(owner, ServiceRecord("w", "web", (), 80, ports=ports, tagged_addresses=tagged))
+    (row,) = agent.view.service("web")
+    assert at_port(instance_answer(row, prefers_wan=True), row, name).port == expected
