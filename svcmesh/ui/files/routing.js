@@ -94,6 +94,7 @@ function picture({ dc, about, isOld }, policy, isFiltered) {
   const stages = stagesOf(dc, policy);
   const active = stages.findIndex((stage) => stage.isActive);
   const options = [
+    policy.Inherited && "Inherited from the default policy (*).",
     policy.Prefer && `Prefers the client's ${policy.Prefer}.`,
     policy.MinHealthy > 1 && `Needs ${policy.MinHealthy} healthy instances.`,
     policy.Weighted && "Returns one address, chosen by the instances' weights.",
@@ -154,7 +155,8 @@ function rulesOf({ Name: name, Stages: [{ Targets: all }], ...policy }) {
     policy.FailOpen && "fail open",
     policy.Weighted && "weighted",
   ].filter(Boolean);
-  return `${name.includes(".") ? `${name}: ` : ""}${rules.join(", ") || "default rules"}`;
+  const label = policy.Inherited ? "inherited: " : name.includes(".") ? `${name}: ` : "";
+  return `${label}${rules.join(", ") || "default rules"}`;
 }
 
 /**
