@@ -104,7 +104,7 @@ class ReloadHandlers(Struct, frozen=True):
     async def apply_files(self, reload: Reload) -> Reload:
         """Apply certificates, services, checks and watches, which can change without any setting.
 
-        Return `reload` with the new certificates, and with the services and checks that were kept.
+        Return `reload` with the new certificates, and the kept or restored services and checks.
 
         Raises:
             ConfigError: The new files cannot be applied.
@@ -112,13 +112,17 @@ class ReloadHandlers(Struct, frozen=True):
         config, running = reload.config, self.agent.local.running
         ca = await self.certificate.prepare(config)
         certificates = await self.calls.prepare(config)
+        absent_services = {service.id for service in config.services} - running.configured_services
+        absent_checks = running.expected_checks.keys() - running.configured_checks
         await self.agent.local.reconfigure(config.services, config.checks)
         self.watches.run(config)
         self.dns.clear_recursor_cache()
         self.certificate.ca = ca
+        services = reload.services.restoring(absent_services)
+        checks = reload.checks.restoring(absent_checks & running.configured_checks)
         return replace(
             reload,
-            services=reload.services.keeping(running.services.keys() - running.configured_services),
-            checks=reload.checks.keeping(set(running.table) - running.configured_checks),
+            services=services.keeping(running.services.keys() - running.configured_services),
+            checks=checks.keeping(set(running.table) - running.configured_checks),
             files=tuple(self.calls.apply_tls(config, certificates)),
         )
