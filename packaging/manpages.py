@@ -28,7 +28,10 @@ The agent's configuration: every file that ends in .hcl or .json.
 The agent's data directory.
 .TP
 .I /usr/share/doc/svcmesh
-The manual. Start with docs/operate/deployment.md."""
+The manual. Start with docs/operate/deployment.md.
+.TP
+.I /usr/share/doc/svcmesh/CHANGELOG.md
+The release notes, with the steps to take before and after each upgrade."""
 
 
 def roff(text: str) -> str:

@@ -45,4 +45,6 @@ def test_every_command_has_a_man_page(tmp_path: Path) -> None:
     page = (tmp_path / "svcmesh-snapshot.1").read_text()
     assert ".SH SVCMESH SNAPSHOT AGENT" in page
     assert r"\fB\-retain\fR=\fIint\fR" in page
-    assert "svcmesh\\-snapshot" in (tmp_path / "svcmesh.1").read_text()
+    overview = (tmp_path / "svcmesh.1").read_text()
+    assert "svcmesh\\-snapshot" in overview
+    assert "/usr/share/doc/svcmesh/CHANGELOG.md" in overview
