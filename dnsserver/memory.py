@@ -23,6 +23,8 @@ class MemoryDirectory(DirectoryFeatures):
     argument raises `DnsConfigError`, and changes nothing.
     """
 
+    expires_stamps = True
+
     def __init__(self, datacenter: str = "dc1") -> None:
         self.datacenter = _label("datacenter", datacenter)
         self.is_ready = True

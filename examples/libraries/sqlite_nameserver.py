@@ -15,10 +15,6 @@ CREATE TABLE IF NOT EXISTS instances (
 );
 """
 
-# Other programs change the table without notice, so no response may be served from the cache.
-EXPIRED = dns.CacheValidity()
-EXPIRED.is_current = False
-
 
 class SqliteDirectory(dns.DirectoryFeatures):
     datacenter, is_ready, others = "dc1", True, dns.NoRemoteDirectory()
@@ -33,9 +29,7 @@ class SqliteDirectory(dns.DirectoryFeatures):
             for node, address, port in self._database.execute(select, [name])
             if tag is None
         ]
-        pool = dns.ServicePool.of(instances, self._rng)
-        pool.stamp = EXPIRED
-        return pool
+        return dns.ServicePool.of(instances, self._rng)
 
     def node(self, name: str) -> dns.NodeAnswer | None:
         select = "SELECT node, address FROM instances WHERE node = ? LIMIT 1"
@@ -43,7 +37,7 @@ class SqliteDirectory(dns.DirectoryFeatures):
         return None if row is None else dns.NodeAnswer(*row)
 
     def node_stamp(self, name: str) -> dns.CacheValidity:
-        return EXPIRED
+        return dns.CacheValidity()
 
     # This directory has no reverse names, prepared queries or name servers.
 

@@ -89,3 +89,9 @@ def test_direct_lookups_are_case_insensitive_and_cacheable(directory):
     assert directory.node("A").address == "10.0.0.1"
     pool = directory.service("WEB", "V1")
     assert (len(pool), pool.stamp.is_current) == (1, True)
+
+
+def test_repeated_query_does_not_reach_the_directory(directory, resolve, monkeypatch):
+    first = resolve("web.service.consul")
+    monkeypatch.setattr(directory, "service", None)
+    assert resolve("web.service.consul") == first

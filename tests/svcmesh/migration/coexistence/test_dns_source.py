@@ -74,8 +74,8 @@ class Names:
         )  # there is no remote datacenter
         self.others = new_remote_names(calls, only_passing=False, max_stale_s=9, rng=Random())
         own = new_catalog_directory(view, is_ready=lambda: True, rng=Random(), others=self.others)
-        directory = CoexistenceDirectory(own, self.reads, list, token=str)
-        self.responder = Responder(directory, DnsConfig(), DnsCounters(), Random())
+        self.directory = CoexistenceDirectory(own, self.reads, list, token=str)
+        self.responder = Responder(self.directory, DnsConfig(), DnsCounters(), Random())
 
     async def ask(self, name: str, type_: str = "A") -> Seen:
         response = self.responder.respond_udp(query(name, type_), NOW_UTC)
@@ -137,6 +137,19 @@ def test_change_in_consul_updates_the_cached_result() -> None:
             servers.close()
 
     asyncio.run(main())
+
+
+async def test_repeated_query_does_not_reach_the_directory(monkeypatch) -> None:
+    servers = new_consul_servers([], Random())
+    names = Names(servers, view_with_web())
+    names.active_store.become(ActiveStore.SVCMESH)
+    *_, cached = [await names.ask("web.service.consul") for _ in range(2)]
+    monkeypatch.setattr(names.directory, "service", None)
+    assert cached.answer
+    assert await names.ask("web.service.consul") == cached
+    await names.others.close()
+    names.reads.close()
+    servers.close()
 
 
 def test_directory_overrides_every_optional_member() -> None:
