@@ -48,8 +48,29 @@ def test_srv_target_has_the_instances_address_of_each_family(node, instance, tar
 
 
 def test_query_for_no_particular_family_prefers_ipv6_and_then_ipv4():
-    tagged = (V4, V6), (V4, ""), ("", "")
-    assert [preferred_address(HOST, *each, ANY) for each in tagged] == [V6, V4, HOST]
+    tagged = (V4, V6), (V4, ""), (V4, V4), ("", "")
+    assert [preferred_address(HOST, *each, ANY) for each in tagged] == [V6, V4, V4, HOST]
+
+
+@pytest.mark.parametrize("owner", ["node", "instance"])
+@pytest.mark.parametrize(
+    ("type_", "address", "tagged"),
+    [
+        ("A", V4, {"lan_ipv4": "10.1.0.9:80"}),
+        ("A", V4, {"lan_ipv4": "${HOST_IP}"}),
+        ("A", V4, {"lan_ipv4": V6}),
+        ("AAAA", V6, {"lan_ipv6": f"[{V6}]"}),
+        ("AAAA", V6, {"lan_ipv6": V4}),
+    ],
+)
+def test_invalid_tagged_address_is_ignored(owner, type_, address, tagged):
+    directory = FakeDirectory()
+    node = directory.add_node("n", address, **(tagged if owner == "node" else {}))
+    directory.add_instance(node, "web", 80, **(tagged if owner == "instance" else {}))
+    client = Client(directory)
+    assert data(client.ask(WEB, type_).answer) == [address]
+    assert data(client.ask("n.node.consul", type_).answer) == [address]
+    assert data(client.ask(WEB, "SRV").additional) == [address]
 
 
 def test_self_referencing_instance_does_not_change_the_others():
