@@ -290,7 +290,7 @@ class _RecordBuilder:
                 f"but at most {META_PAIRS_MAX} are allowed"
             )
         default = options.port
-        has_named_ports = len(ports) > 1 and isinstance(default, str)
+        has_named_ports = isinstance(default, str) and default != ""
         named = (NamedPort(name, port, name == default) for name, port in ports.items())
         return ServiceRecord(
             id="",

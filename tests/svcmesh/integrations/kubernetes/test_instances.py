@@ -99,6 +99,24 @@ async def test_default_port_is_the_first_a_name_or_a_number(world, annotation, p
     assert (record.meta["port-metrics"], record.meta["port-http"]) == ("9090", "8080")
 
 
+@pytest.mark.parametrize(
+    ("name", "annotation", "port", "named"),
+    [
+        ("www", None, 8080, (NamedPort("www", 8080, True),)),
+        ("www", "81", 81, ()),
+        ("", None, 8080, ()),
+    ],
+)
+@in_world
+async def test_single_port_is_published_if_it_has_a_name(world, name, annotation, port, named):
+    agent = await world.start()
+    await world.apply(
+        service(name="web", ports=[{"name": name, "port": 80}], port=annotation),
+        endpoint_slice("web", pod("10.1.0.1"), ports={name: 8080}),
+    )
+    assert [(one.port, one.ports) for one in agent.records()] == [(port, named)]
+
+
 @in_world
 async def test_endpoint_without_the_default_port_is_skipped(world: World) -> None:
     agent = await world.start()
@@ -109,7 +127,7 @@ async def test_endpoint_without_the_default_port_is_skipped(world: World) -> Non
         endpoint_slice("web", pod("10.1.0.4"), part="c", ports={"http": None}),
     )
     found = [(one.address, one.port, len(one.ports)) for one in agent.records()]
-    assert found == [("10.1.0.2", 8080, 2), ("10.1.0.3", 8080, 0)]
+    assert found == [("10.1.0.2", 8080, 2), ("10.1.0.3", 8080, 1)]
 
 
 @in_world
