@@ -100,6 +100,8 @@ UNSUPPORTED: Final = (
               "raft_trailing_logs", "server_rejoin_age_max",
               flags="raft-protocol"),
     *_ignored("Raft elections always use pre-vote", "raft_prevote_disabled"),
+    *_ignored("each agent lists a failed host for its own reconnect_timeout",
+              "advertise_reconnect_timeout"),
     *_ignored("all loggers use log_level", "log_sublevels"),
     *_ignored("the web UI has no links to a hosted platform", "ui_config.hcp_enabled"),
     *_ignored("each agent serves xDS to its own proxies", "enable_xds_load_balancing"),
@@ -178,8 +180,6 @@ UNSUPPORTED: Final = (
     *_rejected("non-voting servers are not supported", "remove it, or run a client agent",
                "non_voting_server", "read_replica", flags="non-voting-server read-replica",
                bools="non-voting-server read-replica"),
-    *_rejected("per-agent timeouts are not supported", "set reconnect_timeout on every agent",
-               "advertise_reconnect_timeout"),
     *_ignored("the node ID is never derived from the host; it is random, unless node_id is set",
               "disable_host_node_id", flags="disable-host-node-id", bools="disable-host-node-id"),
 )  # fmt: skip

@@ -139,3 +139,8 @@ def test_empty_client_addr_is_reported_unless_the_api_has_its_own_address(write:
     [warning] = load(client="").warnings
     assert warning.startswith("client_addr is empty")
     assert load(write("1.hcl", 'addresses { http = "127.0.0.1" }'), client="").warnings == ()
+
+
+def test_advertise_reconnect_timeout_is_ignored_with_a_warning(write: Write) -> None:
+    config = load(write("1.hcl", 'advertise_reconnect_timeout = "30m"'))
+    assert any("advertise_reconnect_timeout is ignored: " in one for one in config.warnings)
