@@ -163,6 +163,9 @@ def _in_instance(row: ServiceRow, term: SearchTerm) -> Hit | None:
         return place, ""
     if term.port and record.port == int(term.port):
         return ADDRESS_PENALTY, "its port"
+    for port in record.ports if term.port else ():
+        if port.port == int(term.port):
+            return ADDRESS_PENALTY, f"its port {port.name}"
     if term.address:
         if (
             hit := _in_address(record.address or row.node.body.address, term, _ADDRESS)
@@ -179,6 +182,9 @@ def _in_instance(row: ServiceRow, term: SearchTerm) -> Hit | None:
     for tag in record.tags:
         if (place := match_rank(tag, term.text)) is not None:
             return TAG_PENALTY + place, f"tag {tag}"
+    for port in record.ports:
+        if (place := match_rank(port.name, term.text)) is not None:
+            return TAG_PENALTY + place, f"port {port.name} = {port.port}"
     hit = _in_meta(record.meta, term) or _in_checks(row.checks, term)
     if hit is None and (place := match_rank(row.node.name, term.text)) is not None:
         return HOST_PENALTY + place, f"on {row.node.name}"

@@ -6,7 +6,14 @@ from urllib.parse import quote
 import pytest
 
 from svcmesh.acl.records import AuthMethod, BindingRule, encode_record
-from svcmesh.catalog.records import CheckRecord, NodeId, NodeRecord, QueryRecord, ServiceRecord
+from svcmesh.catalog.records import (
+    CheckRecord,
+    NamedPort,
+    NodeId,
+    NodeRecord,
+    QueryRecord,
+    ServiceRecord,
+)
 from svcmesh.catalog.replica.changes import ExternalNode, OwnNode
 from svcmesh.store.results import NoLeaderError
 from svcmesh.store.state import Session
@@ -26,7 +33,8 @@ async def fill(agent: FakeAgent) -> None:
     agent.change(own, web)
     agent.change(own, CheckRecord("c", "HTTP", "critical", "GET /: no disk", service_id="web-1"))
     agent.change(db, NodeRecord("db-host", "10.0.0.5", "dc1", meta={"rack": "r7"}))
-    agent.change(db, ServiceRecord("postgres", "db", port=5432, address="fe80::1"))
+    ports = NamedPort("sql", 5432, True), NamedPort("Patroni", 8008, False)
+    agent.change(db, ServiceRecord("postgres", "db", port=5432, address="fe80::1", ports=ports))
     query = QueryRecord(id="aaaa1111-0000", name="nearest-web", claim=1, service="web")
     agent.change(ExternalNode(""), query)
     await agent.store.write_key("config/production/web/feature/dark-mode", b"Enabled for 7%")
@@ -48,6 +56,8 @@ async def found(client: Client, text: str, more: str = "") -> list[str]:
         ("8044", "instance web-1: its port"),
         ("http://127.0.0.9:8044/health", "instance web-1: its address, its port"),
         ("[FE80:0::1]:5432", "instance postgres: its address, its port"),
+        ("[fe80::1]:8008", "instance postgres: its address, its port Patroni"),
+        ("patroni", "instance postgres: port Patroni = 8008"),
         ("web-1", "instance web-1: "),
         ("web", "service web: "),
         ("canary.web.service.consul", "instance web-1: tag canary"),
