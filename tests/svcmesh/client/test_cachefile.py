@@ -53,3 +53,8 @@ def test_write_failure_is_only_logged(tmp_path: Path, caplog: pytest.LogCaptureF
     (tmp_path / "file").write_text("in the way")
     assert not CacheFile(tmp_path / "file", QUERY).save(INSTANCES, saved_utc=1.0)
     assert "cannot write cache file" in caplog.text
+
+
+def test_query_without_a_port_keeps_the_file_of_release_2_0(tmp_path: Path) -> None:
+    names = [CacheFile(tmp_path, ServiceQuery("web", port=port)).path.name for port in ("", "a")]
+    assert names[0] == "web-aa8e5a729c04a681.json" != names[1]

@@ -101,3 +101,9 @@ def test_prepared_query_result_can_be_empty(nobody: object) -> None:
 def test_empty_object_is_not_an_empty_instance_list() -> None:
     with pytest.raises(InvalidResponseError):
         read_instances({})
+
+
+def test_query_with_a_port_selects_the_instances_that_have_it() -> None:
+    ports = [{"Name": "http", "Port": 80}, {"Name": "Admin", "Port": 90}]
+    entries = [entry(Ports=ports), entry(Ports=ports[:1]), entry()]
+    assert [one.port for one in ServiceQuery("web", port="ADMIN").read(entries)] == [90]

@@ -10,7 +10,8 @@ from dnsserver.instances import NodeAnswer, ServiceAnswer
 from dnsserver.pool import ServicePool
 from svcmesh.api.common.routed import REMOTE_POLL_S
 from svcmesh.catalog.readiness import Doubt
-from svcmesh.catalog.records import Locality, NodeRecord, ServiceRecord
+from svcmesh.catalog.records import Locality, NamedPort, NodeRecord, ServiceRecord
+from svcmesh.catalog.replica.changes import OwnNode
 from svcmesh.catalog.replica.repair.sync_stages import Sync
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
@@ -79,6 +80,28 @@ async def test_query_notices_instances_in_another_datacenter(api):
     api.remote = api.remote.like(ServiceAnswer(node, "web", at, 80, 1) for at in ("10.2.0.2", ""))
     assert ids(await query) == ["dc2/web/10.2.0.1:80", "dc2/web/10.2.0.2:80"]
     assert now() <= 1 + REMOTE_POLL_S
+
+
+@in_virtual_time
+async def test_instance_in_another_datacenter_confirms_its_named_port(api, monkeypatch):
+    def live_service(_, name):
+        port = {None: 80, "admin": 90}[name.port]
+        return api.remote.like([ServiceAnswer(NodeAnswer("far", "10.2.0.1"), "web", "", port, 1)])
+
+    monkeypatch.setattr(NoOtherDatacenters, "live_service", live_service)
+    found = [(await api.get(WEB + more)).json[0]["Service"] for more in ("", "&port=Admin")]
+    assert [one.get("Ports") for one in found] == [None, [{"Name": "admin", "Port": 90}]]
+
+
+@pytest.mark.parametrize("has_policy", [False, True])
+@in_virtual_time
+async def test_port_selects_the_local_instances_that_have_it(api, has_policy):
+    for id_, port in ("a", "admin"), ("b", "http"):
+        ports = (NamedPort(port, 80, True),)
+        api.agent.change(OwnNode(api.agent.node_id), ServiceRecord(id_, "db", (), 80, ports=ports))
+    if has_policy:
+        set_policy(api.agent.view, "db")
+    assert ids(await api.get("/v1/health/service/db?routed&port=admin")) == ["a"]
 
 
 @in_virtual_time
