@@ -1,4 +1,4 @@
-"""`/v1/status/...`: the Raft leader and peers, and this agent's readiness."""
+"""`/v1/status/...`: the Raft leader and peers, and this agent's readiness and domains."""
 
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.parameters import read_options
@@ -15,6 +15,7 @@ def add_routes(endpoints: Endpoints) -> None:
     endpoints.add("GET", "/v1/status/leader", leader, OPEN, DcForwarding.ANY)
     endpoints.add("GET", "/v1/status/peers", peers, OPEN, DcForwarding.ANY)
     endpoints.add("GET", "/v1/status/ready", ready, OPEN, DcForwarding.LOCAL)
+    endpoints.add("GET", "/v1/status/domains", domains, OPEN, DcForwarding.LOCAL)
 
 
 async def leader(call: Call) -> Response:
@@ -50,6 +51,11 @@ async def ready(call: Call) -> Response:
     if not call.components.readiness.has_synced:
         raise ApiError(503, "This agent has not synced its catalog since it started")
     return await json_response(call, True)
+
+
+async def domains(call: Call) -> Response:
+    """List the DNS domains of this agent, by which a template recognizes a DNS name."""
+    return await json_response(call, call.components.config.domains)
 
 
 def leader_address(store: ConsistentStore) -> str:

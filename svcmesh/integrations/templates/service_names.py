@@ -1,9 +1,12 @@
 """Parses the service names that templates use: `TAG.SERVICE@DATACENTER`, and DNS names."""
 
 import re
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
 
-_DNS_NAME: Final = re.compile(r"(.+)\.service(?:\.([^.]+))?\.consul\.?")
+from dnsserver import names
+from dnsserver.records import A
+from svcmesh.lib.domains import CONSUL_DOMAIN, DEFAULT_DOMAIN
 
 
 class ServiceName(NamedTuple):
@@ -11,20 +14,59 @@ class ServiceName(NamedTuple):
     tag: str = ""
     datacenter: str = ""
     """Empty for the agent's datacenter."""
+    port: str = ""
+    """The name of a port. Empty for the default port."""
 
 
-def interpretations(text: str, tag: str = "", datacenter: str = "") -> list[ServiceName]:
-    """Return what `text` can mean, starting with the most literal interpretation.
+class Interpretations(NamedTuple):
+    """What a name can mean. There can be several, because names may contain `.` and `@`."""
 
-    There can be several, because names and tags may contain `.` and `@`. If `tag` or
-    `datacenter` is given, `text` is not searched for one.
+    names: list[ServiceName]
+    """The most literal interpretation comes first."""
+    problem: str = ""
+    """Why a template cannot serve the name, if it is a DNS name and none of `names` exists."""
+
+
+def interpret(text: str, tag: str, datacenter: str, domains: Iterable[str]) -> Interpretations:
+    """Return what `text` can mean. `domains` are the agent's, in lowercase with a final dot.
+
+    If `tag` or `datacenter` is given, `text` is not searched for one. Only a name with a domain is
+    a DNS name, because `go.micro.service.cart` is the name of a service.
     """
-    found = [ServiceName(text, tag, datacenter)]
-    parts = _DNS_NAME.fullmatch(text) or re.fullmatch(r"(.+)@([\w-]+)", text)
-    if parts and not (datacenter and parts[2]):
-        text, datacenter = parts[1], parts[2] or datacenter
-        found.append(ServiceName(text, tag, datacenter))
-    if not tag:
-        dots = (at for at in range(1, len(text) - 1) if text[at] == ".")
-        found += (ServiceName(text[at + 1 :], text[:at], datacenter) for at in dots)
-    return found
+    literal = ServiceName(text, tag, datacenter)
+    labels = _labels_before_domain(text, domains)
+    if labels is None:
+        if datacenter or not (parts := re.fullmatch(r"(.+)@([\w-]+)", text)):
+            return Interpretations([*_with_tags(literal)])
+        return Interpretations([literal, *_with_tags(ServiceName(parts[1], tag, parts[2]))])
+    name = names.parse_name(labels, A)
+    if not isinstance(name, names.ServiceName) or name.service.startswith(names.CONNECT):
+        problem = "templates read only the DNS names of services, such as web.service.consul"
+    elif name.datacenter and datacenter.lower() not in ("", name.datacenter):
+        problem = f'its datacenter differs from dc="{datacenter}"'
+    else:
+        service = ".".join(filter(None, (name.tag, name.service)))
+        found = ServiceName(service, tag, name.datacenter or datacenter, name.port or "")
+        return Interpretations([literal, *_with_tags(found)])
+    return Interpretations([*_with_tags(literal)], problem)
+
+
+def _labels_before_domain(text: str, domains: Iterable[str]) -> list[bytes] | None:
+    """Return the lowercase labels of a name in a domain, or None for any other name.
+
+    The default domains always count, so that a template works with every agent.
+    """
+    name = f"{text.lower().removesuffix('.')}."
+    for domain in sorted({*domains, CONSUL_DOMAIN, DEFAULT_DOMAIN}, key=len, reverse=True):
+        if name.endswith(f".{domain}"):
+            return name.removesuffix(f".{domain}").encode().split(b".")
+    return None
+
+
+def _with_tags(name: ServiceName) -> Iterator[ServiceName]:
+    """Yield `name`, and then each way to read the start of its service as a tag."""
+    yield name
+    text = name.service
+    for at in () if name.tag else range(1, len(text) - 1):
+        if text[at] == ".":
+            yield name._replace(service=text[at + 1 :], tag=text[:at])

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from svcmesh.client import RequestRefusedError
 from svcmesh.integrations.templates.runner import Job
 from svcmesh.integrations.templates.weights import whole_weights
 from tests.support.builders import new_template_runner
@@ -127,3 +128,22 @@ def test_service_omits_an_address_that_dns_cannot_return(tmp_path: Path) -> None
     entries = [entry(str(number), address=one) for number, one in enumerate(addresses)]
     template = "{% for one in service('web') %}{{ one.address }} {% endfor %}"
     assert render(tmp_path, template, web=entries) == "db.example 2001:db8::1"
+
+
+def test_default_domains_work_with_an_agent_that_does_not_list_its_own(tmp_path: Path) -> None:
+    template = ROUTED.replace("web", "web.service.svcmesh")
+    assert render(tmp_path, template, services={"web": []}, web=[entry("a")]) == "a=1"
+
+
+def test_file_is_kept_while_the_domains_are_unknown(tmp_path: Path) -> None:
+    class WithoutDomains(Agent):
+        async def get(self, path: str, *args: Any, **options: Any) -> Any:
+            if path.endswith("/domains"):
+                raise RequestRefusedError(500, "")
+            return await super().get(path, *args, **options)
+
+    job = Job(tmp_path / "in", tmp_path / "out")
+    job.source.write_text(ROUTED.replace("web", "web.service.example"))
+    empty = {name: [] for name in ("web.service.example", "service.example", "example")}
+    runner = new_template_runner(WithoutDomains(services={}, **empty), [job], wait_s=0)
+    assert not asyncio.run(runner.run_once())

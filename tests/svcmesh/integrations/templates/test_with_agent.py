@@ -15,7 +15,7 @@ from urllib.request import Request
 import psutil
 import pytest
 
-from svcmesh.client import Client, NoInstanceError
+from svcmesh.client import Client, NoInstanceError, Registration, ServiceQuery
 from svcmesh.client.transport import Transport
 from svcmesh.integrations.templates.runner import Job
 from svcmesh.net.api_connection import resolve_api_connection
@@ -36,6 +36,7 @@ def put_as_root(address: str, path: str, body: object) -> bytes:
 def address() -> Iterator[str]:
     tokens = f'tokens {{ initial_management = "{ROOT}", agent = "{ROOT}" }}'
     config = f'acl {{ enabled = true, default_policy = "deny", {tokens} }}'
+    config += '\nalt_domain = "prod.example"'
     with dev_agent(config, timeout_s=PATIENCE_S) as agent:
         put = partial(put_as_root, agent.address)
         wait_until(lambda: put("kv/app/color", b"blue\xff"), what=agent.log)
@@ -49,6 +50,10 @@ def address() -> Iterator[str]:
                 "agent/service/register",
                 {"ID": f"{port}", "Name": name, "Tags": [tag], "Port": port},
             )
+        ports = [{"Name": "http", "Port": 6, "Default": True}, {"Name": "admin", "Port": 7}]
+        put("agent/service/register", {"Name": "web", "Ports": ports})
+        put("agent/service/register", {"Name": "jobs.svcmesh", "Port": 8})
+        put("agent/service/register", {"Name": "svcmesh", "Tags": ["blue"], "Port": 9})
         put("routing/replica.db", {"Failover": ["primary.db"]})
         put("routing/shop", {"Failover": ["v2"]})
         yield agent.address
@@ -84,6 +89,22 @@ def render(address: str, folder: Path, expression: str, token: str = ROOT) -> by
         ("'primary.db', dc='dc1'", b"1"),
         ("'db.service.consul'", b"12"),
         ("'primary.db.service.dc1.consul.'", b"1"),
+        ("'DB.service.svcmesh'", b"12"),
+        ("'_db._primary.service.dc1.dc.prod.example'", b"1"),
+        ("'db.service.dc1.consul', dc='dc1'", b"12"),
+        ("'web.service.consul'", b"6"),
+        ("'web.service.admin.port.consul'", b"7"),
+        ("'_web._tcp.dc1.dc.admin.port.prod.example.'", b"7"),
+        ("'api.v2.service.consul'", b"3"),
+        ("'jobs.svcmesh'", b"8"),
+        ("'blue.svcmesh'", b"9"),
+        ("'db.service'", b""),
+        ("'db.service.other.example'", b""),
+        ("'db.query.consul'", None),
+        ("'db.connect.prod.example'", None),
+        ("'n1.node.svcmesh'", None),
+        ("'db.consul'", None),
+        ("'db.service.dc1.consul', dc='dc2'", None),
         ("'api.v2'", b"3"),
         ("'api.v2@dc1'", b"3"),
         ("'a.api.v2'", b"3"),
@@ -105,12 +126,29 @@ def test_spellings_of_service_names(address, tmp_path, function, arguments, port
         ("routed('typo.db')", b"[]", 'no instance of service "db" has the tag "typo"'),
         ("servers('db', dc='nowhere')", None, "/v1/health/service/db?dc=nowhere: "),
         ("routed('primary.typo')", b"[]", 'unknown service "primary.typo"'),
+        ("routed('web.service.typo.port.consul')", b"[]", 'of "web" has the port "typo"'),
+        ("routed('db.query.consul')", None, 'cannot look up "db.query.consul": templates read'),
         ("servers('db', near='x')", None, ": servers() got an unexpected keyword argument 'near'"),
     ],
 )
 def test_expressions(address, tmp_path, caplog, expression, output, logged) -> None:
     assert render(address, tmp_path, expression) == output
     assert [logged in message for message in caplog.messages] == [True] * bool(logged)
+
+
+def test_domains_need_no_permission(address) -> None:
+    domains = json.loads(fetch(Request(f"{address}/v1/status/domains")))
+    assert domains == ["svcmesh.", "prod.example.", "consul."]
+
+
+@pytest.mark.parametrize("port", ["", "admin"])
+def test_client_registers_and_picks_a_named_port(address, port) -> None:
+    registration = Registration("shipping", ports={"http": 80, "admin": 90})
+    with Client(address, token=ROOT) as client, client.register(registration):
+        query = ServiceQuery("shipping", port=port)
+        with client.picker(query) as picker:
+            found = [picker.pick().port, *(one.port for one in client.instances(query))]
+    assert found == [90 if port else 80] * 2
 
 
 @pytest.mark.parametrize(
