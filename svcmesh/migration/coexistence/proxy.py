@@ -43,8 +43,15 @@ from svcmesh.net.http.messages import (
 from svcmesh.net.rpc.token_context import ANONYMOUS
 
 EVENTS: Final = "/v1/event/"
-LOCAL_PREFIXES: Final = ("/v1/agent/", EVENTS, "/ui/", "/v1/operator/raft/recover", "/v1/routing")
-"""Path prefixes that this agent handles itself. The last one does not exist in Consul."""
+LOCAL_PREFIXES: Final = (
+    "/v1/agent/",
+    EVENTS,
+    "/ui/",
+    "/v1/operator/raft/recover",
+    "/v1/routing",
+    "/v1/status/domains",
+)
+"""Path prefixes that this agent handles itself. The last two do not exist in Consul."""
 STORE_PREFIXES: Final = (
     "/v1/kv/",
     "/v1/session/",

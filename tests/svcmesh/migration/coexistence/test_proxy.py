@@ -102,6 +102,7 @@ def run(
     ("target", "is_here"),
     [
         ("/v1/agent/self", True),
+        ("/v1/status/domains", True),
         ("/v1/agent/services?dc=dc2", True),
         ("/v1/event/list", True),
         ("/v1/event/fire/a?dc=dc2", False),
