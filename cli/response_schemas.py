@@ -79,7 +79,7 @@ SHAPES: Final[dict[str, Shape]] = {
     "GET /v1/lookups": {"Lookups": [{"Name": str}], "Unused": [str]},
     "GET /v1/operator/autopilot/configuration": {"ModifyIndex": int},
     "GET /v1/operator/autopilot/state": {"Servers": OBJECT},
-    "GET /v1/operator/keyring": [{"NumNodes": int}],
+    "GET /v1/operator/keyring": [{"NumNodes": int, "WAN": bool}],
     "GET /v1/operator/raft/configuration": {"Servers": list},
     "GET /v1/operator/usage": {"Usage": {str: {"BillableServiceInstances": int}}},
     "GET /v1/peerings": [{"Name": str, "State": str}],

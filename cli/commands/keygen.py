@@ -15,4 +15,8 @@ KEY_BYTES: Final = 32
 @command(arguments=IGNORED)
 def keygen() -> None:
     """Generate a random 32-byte gossip encryption key, in base64 for the `encrypt` setting."""
-    click.echo(base64.b64encode(secrets.token_bytes(KEY_BYTES)))
+    click.echo(generate_key())
+
+
+def generate_key() -> str:
+    return base64.b64encode(secrets.token_bytes(KEY_BYTES)).decode()

@@ -138,9 +138,7 @@ def rotate_ca(server, client):
 
 def rotate_gossip_key(server, client):
     (old,) = re.findall('encrypt = "(.*)"', (server.etc / "svcmesh.hcl").read_text())
-    new = server.cli("keygen").strip()
-    for flag in f"-install={new}", f"-use={new}", f"-remove={old}":
-        server.cli("keyring", flag)
+    (new,) = re.findall(r"^\S{43}=$", server.cli("keyring", "-rotate"), re.MULTILINE)
     assert old not in server.cli("keyring", "-list")
     for host in server, client:
         edit_settings(host, encrypt=new)

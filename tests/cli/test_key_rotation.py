@@ -1,0 +1,128 @@
+"""`svcmesh keyring -rotate`: when it refuses, and which changes it has sent by then."""
+
+import pytest
+
+from cli.commands import key_rotation
+from tests.cli.conftest import Run, StubApi
+
+KEYRING, MEMBERS = "/v1/operator/keyring", "/v1/agent/members"
+ALIVE = [{"Name": "a", "Status": 1}, {"Name": "b", "Status": 1}, {"Name": "left", "Status": 3}]
+FAILED = {"Name": "off", "Status": 4}
+ROTATED = ["POST new", "PUT new", "DELETE old"]
+UNDONE = ["POST new", "DELETE new"]
+OLD, BOTH, OTHER = {"old": 2}, {"old": 2, "new": 2}, {"other": 2}
+
+
+@pytest.fixture(autouse=True)
+def _pool(api: StubApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(key_rotation, "generate_key", lambda: "new")
+    api.answer(MEMBERS, ALIVE)
+    api.answer("/v1/catalog/datacenters", ["dc1"])
+
+
+def rings(lan: dict[str, int], wan: dict[str, int]) -> list[dict[str, object]]:
+    return [{"WAN": True, "Keys": wan, "NumNodes": 2}, {"WAN": False, "Keys": lan, "NumNodes": 2}]
+
+
+def serve_keys(api: StubApi, before: object, installed: object) -> None:
+    """Queue the responses to the first list, the installation, the second list and the rest."""
+    for response in before, "", installed, "":
+        api.then(KEYRING, response)
+
+
+def changes(api: StubApi) -> list[str]:
+    return [f"{one.method} {one.body['Key']}" for one in api.requests if one.method != "GET"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "before", "installed"),
+    [
+        ([], rings(OLD, OTHER), rings(BOTH, OTHER)),
+        ([], rings(OLD, OLD), rings(BOTH, BOTH)),
+        (["-wan"], rings(OTHER, OLD), rings(OTHER, BOTH)),
+    ],
+    ids=["lan", "shared", "wan"],
+)
+def test_rotation_prints_only_the_new_key(run: Run, api: StubApi, flags, before, installed) -> None:
+    serve_keys(api, before, installed)
+    result = run("keyring", "-rotate", *flags)
+    assert (result.status, result.out, changes(api)) == (0, "new\n", ROTATED)
+    for one in api.requests:
+        is_listing = one.method == "GET" and not one.path.startswith(MEMBERS)
+        assert ("wan=1" in one.path) == (bool(flags) and not is_listing)
+
+
+@pytest.mark.parametrize(
+    ("members", "status", "headers", "text"),
+    [
+        ([*ALIVE, FAILED], 200, {}, "would be locked out: off\n"),
+        (ALIVE[:1], 200, {}, "cannot see"),
+        (ALIVE, 200, {"X-Consul-Results-Filtered-By-ACLs": "true"}, "cannot see"),
+        ("Permission denied", 403, {}, "cannot see"),
+    ],
+)
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_failed_or_hidden_members_need_force(
+    run: Run, api: StubApi, members, status, headers, text, is_forced
+) -> None:
+    serve_keys(api, rings(OLD, OTHER), rings(BOTH, OTHER))
+    api.answer(MEMBERS, members, status=status)
+    api.headers = headers
+    result = run("keyring", "-rotate", f"-force={is_forced}")
+    expected = (0, False, ROTATED) if is_forced else (1, True, [])
+    assert (result.status, text in result.err, changes(api)) == expected
+
+
+def test_member_that_fails_during_the_installation_undoes_it(run: Run, api: StubApi) -> None:
+    serve_keys(api, rings(OLD, OTHER), rings(BOTH, OTHER))
+    api.then(MEMBERS, [*ALIVE, FAILED])
+    assert (run("keyring", "-rotate").status, changes(api)) == (1, UNDONE)
+
+
+@pytest.mark.parametrize(
+    ("before", "installed", "sent"),
+    [
+        (OLD | {"third": 2}, BOTH, []),
+        ({"old": 1}, BOTH, []),
+        (OLD, BOTH | {"third": 1}, UNDONE),
+        (OLD, {"old": 2, "new": 1}, UNDONE),
+        (OLD, {"third": 2, "new": 2}, UNDONE),
+    ],
+)
+def test_unexpected_keys_stop_even_a_forced_rotation(run, api, before, installed, sent) -> None:
+    serve_keys(api, rings(before, OTHER), rings(installed, OTHER))
+    result = run("keyring", "-rotate", "-force")
+    assert (result.status, result.out, changes(api)) == (1, "", sent)
+    assert "If no rotation is running, run -list" in result.err
+
+
+@pytest.mark.parametrize(
+    ("datacenters", "headers", "flags", "text"),
+    [
+        (["dc1", "dc2"], {}, [], "all datacenters need the same new key"),
+        (["dc1"], {"X-Svcmesh-Incomplete": "true"}, [], "cannot tell yet"),
+        (["dc1"], {}, ["-wan"], "Omit -wan"),
+    ],
+)
+def test_shared_key_is_refused_unless_both_pools_of_the_only_datacenter_change(
+    run: Run, api: StubApi, datacenters, headers, flags, text
+) -> None:
+    serve_keys(api, rings(OLD, OLD), rings(BOTH, BOTH))
+    api.answer("/v1/catalog/datacenters", datacenters)
+    api.headers = headers
+    result = run("keyring", "-rotate", "-force", *flags)
+    assert (result.status, text in result.err, changes(api)) == (1, True, [])
+
+
+def test_wan_pool_must_exist(run: Run, api: StubApi) -> None:
+    api.answer(KEYRING, rings(OLD, OTHER)[1:])
+    assert "there is no WAN pool" in run("keyring", "-rotate", "-wan").err
+
+
+def test_new_key_stays_if_some_members_may_use_it(run: Run, api: StubApi) -> None:
+    for response in rings(OLD, OTHER), "", rings(BOTH, OTHER):
+        api.then(KEYRING, response)
+    api.then(KEYRING, "1/2 nodes reported success", status=500)
+    result = run("keyring", "-rotate")
+    assert (result.status, changes(api)) == (1, ["POST new", "PUT new"])
+    assert "The rotation is unfinished" in result.err
