@@ -29,6 +29,7 @@ _FAILED: Final = 4
 _TO_FINISH: Final = (
     "run -list, then -install and -use with one of the keys, and -remove with each other key"
 )
+_WAN_UNCHANGED: Final = "a WAN pool with its own key was not changed. For that, use -rotate -wan"
 
 
 class RotationRefusedError(CommandError):
@@ -79,20 +80,20 @@ class KeyRotation:
             raise
         try:
             self._change("use", new)
-            note = self._change("remove", old)
+            skips_wan = self._change("remove", old)
         except ApiError as error:
             advice = f"The rotation is unfinished, but the pool works. To finish it, {_TO_FINISH}."
             raise CommandError(f"error: {error}\n{advice}") from error
-        if note:
-            echo(f"Note: {note}", err=True)
+        if skips_wan:
+            echo(f"Note: {_WAN_UNCHANGED}", err=True)
         return new
 
-    def _change(self, action: str, key: str) -> str | None:
-        """Send a change to all members, and return the agent's note on it, if any."""
+    def _change(self, action: str, key: str) -> bool:
+        """Send a change to all members, and return whether the agent has skipped the WAN pool."""
         method, message = CHANGES[action]
         echo(f"==> {message}", err=True)
         _, response = self._client.exchange(method, PATH, self._query, {"Key": key})
-        return response.header("X-Svcmesh-Note")
+        return bool(response.header("X-Svcmesh-Note"))
 
     def _read_ring(self) -> tuple[Json, bool]:
         """Return the pool's keyring, and whether the other pool has one of its keys."""

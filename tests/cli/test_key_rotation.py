@@ -114,6 +114,12 @@ def test_shared_key_is_refused_unless_both_pools_of_the_only_datacenter_change(
     assert (result.status, text in result.err, changes(api)) == (1, True, [])
 
 
+def test_rotation_says_so_if_it_leaves_the_wan_key(run: Run, api: StubApi) -> None:
+    serve_keys(api, rings(OLD, OTHER), rings(BOTH, OTHER))
+    api.headers = {"X-Svcmesh-Note": "only the LAN pool was changed"}
+    assert "use -rotate -wan" in run("keyring", "-rotate").err
+
+
 def test_wan_pool_must_exist(run: Run, api: StubApi) -> None:
     api.answer(KEYRING, rings(OLD, OTHER)[1:])
     assert "there is no WAN pool" in run("keyring", "-rotate", "-wan").err
