@@ -1,19 +1,21 @@
 """Keeps `svcmesh routing set` from writing a policy that takes a working name out of DNS."""
 
+from collections.abc import Iterator
+
 from svcmesh.catalog.records import RoutingRecord
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.routing.definition import parse_policy
-from svcmesh.routing.evaluation import Step, stages_of
+from svcmesh.routing.evaluation import Stage, Step, nearest_stages, stages_of
 from svcmesh.routing.names import Target, split_name
 
 from ..client import Client, Json, NotFoundError
-from ..dns_names import TIMEOUT_S, known_datacenters, may_be_datacenter
+from ..dns_names import TIMEOUT_S, known_datacenters, list_datacenters, may_be_datacenter
 from ..errors import ApiError, CommandError
 
 
-class _HiddenError(Exception):
-    """ACLs may have hidden instances."""
+class _UncertainError(Exception):
+    """ACLs may have hidden instances, or the agent may not know all datacenters."""
 
 
 def require_instances(client: Client, name: str, body: Json) -> None:
@@ -23,12 +25,10 @@ def require_instances(client: Client, name: str, body: Json) -> None:
     """
     try:
         policy = parse_policy(name, body)
-        if policy.nearest_n:
-            return
         empty = _empty_targets(client, policy)
         if not empty or not _has_instances(client, name):
             return
-    except SvcmeshError, ApiError, _HiddenError:
+    except SvcmeshError, ApiError, _UncertainError:
         return
     lines = [
         f"Error: {name} has instances now, and would have none with this policy, because no "
@@ -46,13 +46,22 @@ def require_instances(client: Client, name: str, body: Json) -> None:
 def _empty_targets(client: Client, policy: RoutingRecord) -> list[Target]:
     """Return all targets that can get traffic if none of them has an instance, else nothing."""
     empty = []
-    for stage in stages_of(policy, ""):
+    for stage in _stages(client, policy):
         for one in (one for one in stage.targets if one.weight):
             found = _instances(client, one.target, includes_failing=policy.fails_open)
             if any(one.selector.has_tags(entry["Service"]["Tags"] or ()) for entry in found):
                 return []
             empty.append(one.target)
     return empty
+
+
+def _stages(client: Client, policy: RoutingRecord) -> Iterator[Stage]:
+    yield from stages_of(policy, "")
+    if policy.nearest_n:
+        names, is_complete = list_datacenters(client)
+        if not is_complete:
+            raise _UncertainError
+        yield from nearest_stages(policy, names[1 : 1 + policy.nearest_n])
 
 
 def _has_instances(client: Client, name: str) -> bool:
@@ -73,5 +82,5 @@ def _instances(client: Client, target: Target, *, includes_failing: bool) -> lis
     path = f"/v1/health/service/{path_segment(target.service)}"
     found: list[Json] = client.read(path, query, timeout_s=TIMEOUT_S).value
     if client.filtering.explain("service:read"):
-        raise _HiddenError
+        raise _UncertainError
     return found
