@@ -9,12 +9,18 @@ from typing import Any, Final
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.denials import strict
-from svcmesh.catalog.records import RoutingRecord
+from svcmesh.catalog.records import DEFAULT_POLICY, InheritedPolicy, RoutingRecord
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 
 _SAMPLE_ROWS: Final = 1000
+
+
+def may_read_default_policy(authorizer: Authorizer) -> bool:
+    """Return whether a token has `operator:read`, or `service:read` on any service."""
+    reads_a_service = authorizer.allows_some(Resource.SERVICE, AccessLevel.READ, "")
+    return reads_a_service or authorizer.allows(Resource.OPERATOR, AccessLevel.READ)
 
 
 class ResultFilter:
@@ -83,12 +89,19 @@ class ResultFilter:
         return self.node(change.node) and self.service(change.service)
 
     def policy(self, policy: RoutingRecord) -> bool:
-        """Return whether the token can read a routing policy's service, as written or lowercase."""
-        return (
-            self._sees_services
-            or self._authorizer.allows(Resource.SERVICE, AccessLevel.READ, policy.service.lower())
-            or self.service(policy.service)
-        )
+        """Return whether the token can read a routing policy's service, as written or lowercase.
+
+        An inherited policy has no spelling of its own. The default concerns every service.
+        """
+        if self._sees_services:
+            return True
+        authorizer, read = self._authorizer, AccessLevel.READ
+        if policy.id == DEFAULT_POLICY:
+            return may_read_default_policy(authorizer) or self.service(policy.service)
+        if isinstance(policy, InheritedPolicy):
+            return authorizer.allows_any_spelling(Resource.SERVICE, read, policy.id)
+        is_readable = authorizer.allows(Resource.SERVICE, read, policy.service.lower())
+        return is_readable or self.service(policy.service)
 
     def by_service[T](self, found: Mapping[str, T]) -> Mapping[str, T]:
         """Filter a mapping keyed by service name down to the services that the token can read."""

@@ -17,6 +17,7 @@ from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.outages import Unanswered
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.routing.absence import is_first_start
+from svcmesh.routing.default import inherited_by_down_services
 from svcmesh.routing.router import ANY_CLIENT, Router
 from svcmesh.routing.selectors import is_healthy
 
@@ -56,10 +57,11 @@ async def service_health(
 ) -> dict[str, ServiceHealth]:
     """Return the services with an instance, a policy or an unanswered name, by lowercase name."""
     found = await run_sliced(_count(view, log, result_filter, only_passing=router.only_passing))
-    policies = [row.record for row in view.routing if result_filter.policy(row.record)]
-    for routed in await router.route_all(policies, ANY_CLIENT):
-        health = found.setdefault(routed.policy.service.lower(), ServiceHealth())
-        health.answers[routed.policy.id] = bool(routed.decision.choices)
+    policies = view.routing.named() + await inherited_by_down_services(view, log, router)
+    for routed in await router.route_all([*filter(result_filter.policy, policies)], ANY_CLIENT):
+        if not routed.is_idle:
+            health = found.setdefault(routed.policy.service.lower(), ServiceHealth())
+            health.answers[routed.policy.id] = bool(routed.decision.choices)
     for one in sorted(unanswered, key=lambda one: one.name != one.service.lower()):
         if result_filter.service(one.service):
             health = found.setdefault(one.service.lower(), ServiceHealth())

@@ -4,6 +4,7 @@ from collections.abc import Collection
 from typing import Final, get_args
 
 from svcmesh.catalog.records import (
+    DEFAULT_POLICY,
     ROUTING_LIST_MAX,
     ROUTING_MIN_HEALTHY_MAX,
     ROUTING_WEIGHT_MAX,
@@ -29,6 +30,7 @@ _READ_ONLY: Final = (
     "Warnings",
     "Withdrawn",
     "DNSTTL",
+    "Inherited",
 )
 """Fields of responses. They are skipped, so that a policy that was read can be written back."""
 
@@ -43,9 +45,9 @@ class PolicyError(SvcmeshError):
 
 
 def check_policy_name(name: str) -> None:
-    """Raise `PolicyError` unless `name` has the form `[TAG.]SERVICE`."""
-    if not is_valid_name(name):
-        raise PolicyError("Name", f"expected [TAG.]SERVICE, got {name!r:.100}")
+    """Raise `PolicyError` unless `name` has the form `[TAG.]SERVICE`, or is `*`."""
+    if name != DEFAULT_POLICY and not is_valid_name(name):
+        raise PolicyError("Name", f"expected [TAG.]SERVICE or *, got {name!r:.100}")
     if split_name(name).datacenter:
         problem = "expected [TAG.]SERVICE without a domain or datacenter"
         raise PolicyError("Name", f"{problem}, got {name!r:.100}")
@@ -66,8 +68,8 @@ def parse_policy(name: str, body: object) -> RoutingRecord:
     record = RoutingRecord(
         id=name.lower(),
         service=name.rpartition(".")[2],
-        targets=_targets(fields) or (WeightedTarget(name.lower(), 1),),
-        failover=_failover(fields),
+        targets=_targets(fields, name) or (WeightedTarget(name.lower(), 1),),
+        failover=_failover(fields, name),
         nearest_n=_number(fields, "NearestN", "NearestN", 0, ROUTING_LIST_MAX, default=0),
         min_healthy=_number(
             fields, "MinHealthy", "MinHealthy", 1, ROUTING_MIN_HEALTHY_MAX, default=1
@@ -78,7 +80,22 @@ def parse_policy(name: str, body: object) -> RoutingRecord:
     )
     fields.skip(*_READ_ONLY)
     fields.finish()
+    if name == DEFAULT_POLICY:
+        _check_default(record)
     return record
+
+
+def _check_default(record: RoutingRecord) -> None:
+    """Reject the fields with which the default policy would change a healthy service's answer."""
+    for field, is_set in (
+        ("Targets", record.targets != (WeightedTarget(DEFAULT_POLICY, 1),)),
+        ("MinHealthy", record.min_healthy != 1),
+        ("Prefer", record.prefer),
+        ("FailOpen", record.fails_open),
+        ("Weighted", record.is_weighted),
+    ):
+        if is_set:
+            raise PolicyError(field, "the default policy accepts only NearestN and Failover")
 
 
 def reject_domains(record: RoutingRecord, domains: Collection[str]) -> None:
@@ -109,7 +126,7 @@ def policy_json(record: RoutingRecord) -> dict[str, object]:
     }
 
 
-def _targets(fields: JsonFields) -> tuple[WeightedTarget, ...]:
+def _targets(fields: JsonFields, policy: str) -> tuple[WeightedTarget, ...]:
     given = fields.nested_list("Targets")
     _check_length("Targets", len(given))
     targets: list[WeightedTarget] = []
@@ -121,16 +138,26 @@ def _targets(fields: JsonFields) -> tuple[WeightedTarget, ...]:
             raise PolicyError(f"{path}.Weight", f"expected 0 to {ROUTING_WEIGHT_MAX}, got null")
         weight = _number(entry, "Weight", f"{path}.Weight", 0, ROUTING_WEIGHT_MAX, default=1)
         entry.finish()
-        targets.append(WeightedTarget(_target_name(f"{path}.Name", name), weight))
+        if not name == policy == DEFAULT_POLICY:
+            name = _target_name(f"{path}.Name", name)
+        targets.append(WeightedTarget(name, weight))
     if targets and not any(target.weight for target in targets):
         raise PolicyError("Targets", "expected at least one Weight above 0")
     return tuple(targets)
 
 
-def _failover(fields: JsonFields) -> tuple[str, ...]:
+def _failover(fields: JsonFields, policy: str) -> tuple[str, ...]:
     names = fields.strings("Failover")
     _check_length("Failover", len(names))
-    return tuple(_target_name(f"Failover[{position}]", name) for position, name in enumerate(names))
+    parse = _default_failover if policy == DEFAULT_POLICY else _target_name
+    return tuple(parse(f"Failover[{position}]", name) for position, name in enumerate(names))
+
+
+def _default_failover(path: str, name: str) -> str:
+    start, _, datacenter = name.rpartition(".")
+    if start.lower() != f"{DEFAULT_POLICY}.service" or not is_valid_name(datacenter):
+        raise PolicyError(path, f"expected *.service.DATACENTER, got {name!r:.100}")
+    return name.lower()
 
 
 def _check_length(path: str, length: int) -> None:

@@ -1,15 +1,10 @@
 """The names of routing policies and their targets: `[TAG.]SERVICE[.service.DATACENTER]`."""
 
-import re
-from typing import Final
-
 from msgspec import Struct
 
 from dnsserver.names import KEYWORDS
-from svcmesh.catalog.records import ROUTING_NAME_LETTERS_MAX
+from svcmesh.catalog.records import ROUTING_LABEL, ROUTING_NAME_LETTERS_MAX
 from svcmesh.lib.loop.bounded_dict import bounded_cache
-
-_LABEL: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 
 
 class Target(Struct, frozen=True):
@@ -41,7 +36,8 @@ def is_valid_name(name: str) -> bool:
     Names such as `web.query` and `web.service.dc1.consul` are rejected. They would be valid as a
     tag and a service, but are almost certainly meant as DNS names.
     """
-    if len(name) > ROUTING_NAME_LETTERS_MAX or not all(map(_LABEL.fullmatch, name.split("."))):
+    labels = name.split(".")
+    if len(name) > ROUTING_NAME_LETTERS_MAX or not all(map(ROUTING_LABEL.fullmatch, labels)):
         return False
     target = split_name(name)
     if target.tag is None:

@@ -27,8 +27,8 @@ def _agent(api):
 )
 def test_dns_name_in_the_agents_domain_is_translated(run, api, command, path):
     run(*command.split())
-    for_notes = "/v1/catalog/", "/v1/agent/members", "/v1/query", "/v1/internal/acl/"
-    lookups = [one for one in api.paths() if not one.startswith(for_notes)]
+    for_notes = "catalog/", "agent/members", "agent/why/dns/", "query", "internal/acl/"
+    lookups = [one for one in api.paths() if not one.removeprefix("/v1/").startswith(for_notes)]
     assert lookups[-1] == f"/v1/{path}"
 
 

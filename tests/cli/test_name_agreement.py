@@ -1,6 +1,7 @@
 """`why` and `resolve` agree with the DNS server of a real agent, for each form of a name."""
 
 import json
+import re
 from urllib.request import Request, urlopen
 
 import pytest
@@ -140,3 +141,18 @@ def test_tag_check_of_the_python_client_is_shown_as_on_or_off(svcmesh, agent):
     assert "its tag check listed is on" in output
     assert "its tag check unlisted is off" in output
     assert 'Tag "replica" is off' in output
+
+
+def test_default_policy_does_not_change_the_explanation_of_a_name_that_it_does_not_answer(run):
+    def explain(agent):
+        words = (("why", "down"), ("why", "typo"), ("resolve", "down"), ("why", "a.down"))
+        results = (run(command, f"-http-addr={agent.address}", name) for command, name in words)
+        return [(one.status, re.sub(r"[0-9.]+ ?m?s\b", "", one.out + one.err)) for one in results]
+
+    with dev_agent() as agent:
+        check = {"TTL": "1h", "Status": "critical"}
+        send(agent, "PUT", "agent/service/register", {"Name": "down", "Check": check})
+        wait_until(lambda: explain(agent) == explain(agent), what="stable explanations")
+        before = explain(agent)
+        send(agent, "PUT", "routing/*", {"NearestN": 1})
+        assert explain(agent) == before

@@ -80,3 +80,12 @@ def test_policies_of_tags_are_shown_and_fit_a_phone(agent: Svcmesh, page: Page) 
     text = page.wait_for("Routing of replica.db.service.", "primary.db", "No answer")
     assert "Routing of web" not in text
     assert page.run("document.documentElement.scrollWidth") == 390
+
+
+def test_inherited_policy_is_marked(agent: Svcmesh, page: Page) -> None:
+    register(agent, "shop-1", "passing")
+    agent.http("/v1/routing/*", method="PUT", body={"NearestN": 1})
+    page.go(f"http://{ADDRESS}:8500/ui/dc1/services/shop")
+    page.wait_for("Routing of shop.service.", "Inherited from the default policy")
+    page.go(f"http://{ADDRESS}:8500/ui/dc1/services")
+    assert "inherited" not in page.wait_for("shop", "canary.web 5%")

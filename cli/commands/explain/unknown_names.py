@@ -10,7 +10,7 @@ from svcmesh.lib.golang.urls import path_segment
 from ...client import Client, ForbiddenError, HttpStatusError, NotFoundError
 from ...dns_names import TIMEOUT_S, known_datacenters, parse_short_name
 from ...errors import ApiError, CommandError
-from .other_datacenters import remote_instance_notes
+from .other_datacenters import fetch_own_verdicts, not_asked_notes, remote_instance_notes
 
 
 def reject_datacenter_flag(args: Sequence[str]) -> None:
@@ -69,6 +69,7 @@ def unknown_service_notes(client: Client, name: str) -> Iterator[str]:
     else:
         yield f"{last} is a datacenter. `svcmesh doctor` reports if it does not answer."
     yield from remote_instance_notes(client, name)
+    yield from () if node else not_asked_notes(fetch_own_verdicts(client, name))
     with suppress(ApiError):
         queries = client.read("/v1/query", shape=[{"Name": str}], timeout_s=TIMEOUT_S).value
         if any(one["Name"].lower() == name.lower() for one in queries):

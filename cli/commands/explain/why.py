@@ -31,7 +31,7 @@ from ...terminal import Line, print_lines
 from ...times import age, age_s, parse_timestamp, since
 from ..preceding import authors_of, last_intention_change
 from ..problems import problem_lines
-from .other_datacenters import remote_instance_notes
+from .other_datacenters import fetch_own_verdicts, not_asked_notes, remote_instance_notes
 from .resolve import print_resolution
 from .unknown_names import refusal, reject_datacenter_flag, unknown_service_notes
 from .verdicts import fetch_verdicts
@@ -94,7 +94,9 @@ def why(
     if found is None or (as_json and found.get("FailsOver")):
         is_known = print_resolution(client, args, as_json=as_json)
         return 0 if is_known else 1
-    lines = [found["Summary"], *found["Notes"], ""] if "Summary" in found else []
+    lines = [found["Summary"]] if "Summary" in found else []
+    if lines := [*lines, *found.get("Notes", ())]:
+        lines.append("")
     if found.get("Syncing"):
         lines += [SYNCING, ""]
     if "Instances" not in found:
@@ -162,6 +164,12 @@ def _explain(client: Client, name: str, *, is_node: bool, is_service: bool) -> J
                 return found
         # A policy can answer with the instances of other services, which a service's report lacks.
         is_dns_name = not is_node and has_policy(client, name)
+        # `name` can also be the ID of an instance.
+        service = found["Instances"][0]["Service"] if found and found["Instances"] else name
+        if not (is_node or is_dns_name) and (verdicts := fetch_own_verdicts(client, service)):
+            is_dns_name = verdicts.is_inherited and service.lower() == name.lower()
+            if found and _is_known(found) and (notes := not_asked_notes(verdicts)):
+                return found | {"Notes": notes}
     if is_dns_name:
         settings = domain_settings(client)
         domain = display_domain(settings["DNSDomain"], settings["DNSAltDomain"])

@@ -17,6 +17,7 @@ from svcmesh.routing.reasons import check_reason
 
 from ...client import Client, ForbiddenError, Json, NotFoundError
 from ...dns_names import has_policy
+from .other_datacenters import not_asked_notes
 from .query_notes import query_notes
 from .verdicts import Verdicts
 
@@ -51,7 +52,7 @@ def explain_name(
         notes = chain(_tag_notes(parsed.tag, instances), _bypassed_policy_notes(client, parsed))
     return found | {
         "Summary": _summary(name, verdicts),
-        "Notes": [*notes, *_alias_notes(name, verdicts)],
+        "Notes": [*notes, *not_asked_notes(verdicts), *_alias_notes(name, verdicts)],
         "Service": verdicts.service,
         "Instances": instances,
         "Problems": problems,
@@ -143,4 +144,6 @@ def _summary(name: str, verdicts: Verdicts) -> str:
         instances += f" in {datacenters}"
     readable = " that your ACL token can read" if verdicts.is_filtered else ""
     policy = f", by routing policy {verdicts.policy}" if verdicts.policy else ""
+    if verdicts.is_inherited:
+        policy = ", by the default routing policy"
     return f"{name.removesuffix('.')} resolves to {instances}{readable}{policy}"

@@ -74,7 +74,7 @@ def services_used(engine: QueryEngine, name: str, service: str) -> frozenset[str
 
 def remote_targets(view: CatalogView, name: str) -> frozenset[Target]:
     """Return the services in other datacenters that the routing policy of `name` lists, if any."""
-    if (policy := view.routing.get(name)) is None:
+    if (policy := view.routing.get(name) or view.routing.effective(name, None)) is None:
         return frozenset()
     stages = stages_of(policy, view.datacenter.lower())
     targets = (one.target for stage in stages for one in stage.targets)

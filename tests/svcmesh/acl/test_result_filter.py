@@ -8,6 +8,7 @@ from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Reso
 from svcmesh.acl.denials import Denials, PermissiveAuthorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.view.change_log import Change, ChangeKind
+from svcmesh.routing.definition import parse_policy
 from tests.svcmesh.api.acl_fakes import rules
 
 
@@ -36,7 +37,7 @@ ROWS = {
     "node check": (lambda sees: passes(sees.checks, row("n1", "")), {"node"}),
     "named item": (lambda sees: passes(sees.named(Resource.SERVICE, str), "web"), {"service"}),
     "mapping": (lambda sees: sees.by_service({"web": 1}) == {"web": 1}, {"service"}),
-    "policy": (lambda sees: sees.policy(SimpleNamespace(service="web")), {"service"}),
+    "policy": (lambda sees: sees.policy(parse_policy("web", {})), {"service"}),
     "change": (lambda sees: sees.change(change(ChangeKind.REGISTERED)), {"node", "service"}),
     "policy change": (lambda sees: sees.change(change(ChangeKind.ROUTING)), {"service"}),
     "tally": (lambda sees: sees.change(change(ChangeKind.TALLY)), {"all nodes", "service"}),
@@ -90,7 +91,7 @@ def test_unnamed_prepared_query_is_visible_only_with_acl_permissions(text, rows,
 
 @pytest.mark.parametrize("name", ["Web", "web"])
 def test_routing_policy_is_visible_under_its_own_spelling_and_in_lowercase(name: str) -> None:
-    assert filter_for(f"service:r:{name}").policy(SimpleNamespace(service="Web"))
+    assert filter_for(f"service:r:{name}").policy(parse_policy("Web", {}))
 
 
 @pytest.mark.parametrize(

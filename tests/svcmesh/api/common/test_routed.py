@@ -17,7 +17,7 @@ from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.direct import DirectApi, now
 from tests.svcmesh.api.test_why_dns import add_node
-from tests.svcmesh.routing.fakes import NoOtherDatacenters, set_policy
+from tests.svcmesh.routing.fakes import NoOtherDatacenters, delete_policy, set_policy
 
 WEB = "/v1/health/service/web?routed"
 
@@ -102,6 +102,26 @@ async def test_port_selects_the_local_instances_that_have_it(api, has_policy):
     if has_policy:
         set_policy(api.agent.view, "db")
     assert ids(await api.get("/v1/health/service/db?routed&port=admin")) == ["a"]
+
+
+@in_virtual_time
+async def test_query_follows_the_default_policy_with_rising_indexes(api):
+    view, empty = api.agent.view, api.remote
+    far = empty.like([ServiceAnswer(NodeAnswer("far", "10.2.0.1"), "web", "", 80, 1)])
+    delete_policy(view, "web")
+    api.remote = far
+    for change, expected in (
+        (lambda: set_policy(view, "*", Failover=["*.service.dc2"]), ["dc2/web/10.2.0.1:80"]),
+        (lambda: setattr(api, "remote", RemoteLookupFailure.UNREACHABLE), []),
+        (lambda: setattr(api, "remote", far), ["dc2/web/10.2.0.1:80"]),
+        (lambda: setattr(api, "remote", empty), []),
+        (lambda: add_node(api.agent, "a", "10.0.0.1"), ["a"]),
+    ):
+        index, query = (await api.get(WEB)).index, await api.watch()
+        change()
+        changed_at, answer = now(), await query
+        assert (ids(answer), answer.index > index) == (expected, True)
+        assert now() <= changed_at + REMOTE_POLL_S
 
 
 @in_virtual_time

@@ -147,3 +147,12 @@ def test_file_is_kept_while_the_domains_are_unknown(tmp_path: Path) -> None:
     empty = {name: [] for name in ("web.service.example", "service.example", "example")}
     runner = new_template_runner(WithoutDomains(services={}, **empty), [job], wait_s=0)
     assert not asyncio.run(runner.run_once())
+
+
+@pytest.mark.parametrize(
+    ("call", "warns"),
+    [("servers('web')", True), ("servers('web', tag='a')", False), ("routed('web')", False)],
+)
+def test_function_that_ignores_the_default_policy_warns(tmp_path, caplog, call, warns) -> None:
+    render(tmp_path, f"{{{{ {call} }}}}", web=[entry("a")], routing=[{"Name": "*"}])
+    assert ('ignore the default routing policy: use routed("web")' in caplog.text) == warns

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from svcmesh.catalog.records import HealthStatus, ServiceRecord
+from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.integrations.xds.messages import assignment_of, endpoint, locality
 from tests.svcmesh.integrations.xds.assignments import assignment
 from tests.svcmesh.integrations.xds.test_endpoints import following
@@ -62,6 +63,23 @@ async def test_alias_follows_the_health_of_its_target_and_fails_over(world: Worl
     await subject.close()
 
 
+@in_world
+async def test_default_policy_changes_only_a_name_without_healthy_instances(world: World) -> None:
+    world.add(A)
+    subject = following(world.view, router=world.router)
+    followed = subject.follow("web", lambda _: None)
+    for change, expected in (
+        (lambda: None, plain("web", A)),
+        (lambda: world.policy("*", NearestN=1), plain("web", A)),
+        (lambda: world.check("critical", A), plain("web", "10.0.0.1", datacenter="dc2", weight=5)),
+        (lambda: delete_policy(world.view, "*"), plain("web", datacenter="dc1")),
+    ):
+        change()
+        await asyncio.sleep(1.5)
+        assert followed.packed == expected
+    await subject.close()
+
+
 @pytest.mark.parametrize("name", ["web", "web.service.dc1", "alias"])
 @in_world
 async def test_endpoints_follow_a_suspicion_and_its_end(world: World, name: str) -> None:
@@ -94,4 +112,18 @@ async def test_instance_with_weight_0_is_an_endpoint_only_if_all_have_that_weigh
     followed = subject.follow("web", lambda _: None)
     await asyncio.sleep(0.2)
     assert {one for one in (A, B) if one.encode() in followed.packed} == expected
+    await subject.close()
+
+
+@in_world
+async def test_name_without_instances_keeps_asking_under_the_default_policy(world: World) -> None:
+    world.policy("*", NearestN=1)
+    world.there.failure = UnreachableError()
+    subject = following(world.view, router=world.router)
+    followed = subject.follow("web", lambda _: None)
+    await asyncio.sleep(5)
+    assert followed.packed == plain("web", datacenter="dc1")
+    world.there.failure = None
+    await asyncio.sleep(60)
+    assert followed.packed == plain("web", "10.0.0.1", datacenter="dc2", weight=5)
     await subject.close()
