@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.interop.processes import Child, Svcmesh, killed_on_exit, wait_until
+from tests.interop.processes import Child, Svcmesh, killed_on_exit, running, wait_until
 from tests.interop.test_from_consul import CONSUL, Host, http
 from tests.interop.writers import Writers
 
@@ -34,8 +34,8 @@ def store(*flags: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True)
 
 
-def move(*flags: str) -> None:
-    """Retry `svcmesh migrate store` until it succeeds."""
+def move(*flags: str) -> str:
+    """Retry `svcmesh migrate store` until it succeeds, and return its output."""
 
     def has_moved() -> bool:
         done = store(*flags)
@@ -44,6 +44,7 @@ def move(*flags: str) -> None:
 
     outputs: list[str] = []
     wait_until(has_moved, what=lambda: outputs[-1], every_s=1.0)
+    return outputs[-1]
 
 
 def start_hosts(tmp_path: Path, request: pytest.FixtureRequest):
@@ -163,3 +164,29 @@ def test_consul_continues_above_the_indexes_that_a_recovery_has_skipped(
             write = partial(agent.http, f"/v1/kv/key?cas={index}", method="PUT", body=3)
             wait_until(write, what=agent.output)
             assert index < http(CONSUL_ADDRESS, "/v1/kv/key")[0]["ModifyIndex"] < 2**31
+
+
+def test_rollback_names_the_routing_policies_that_stop_working(
+    tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    host, agent, command = start_hosts(tmp_path, request)
+    successor = Child(command, tmp_path / "successor.log")
+    with killed_on_exit(agent, successor), ThreadPoolExecutor() as others:
+        wait_until(lambda: agent.http("/v1/kv/key", method="PUT", body=1), what=agent.output)
+        wait_until(lambda: " ready: " in successor.output(), what=successor.output)
+        migration = others.submit(host.migrate)
+        move("-yes")
+        assert migration.result().returncode == 0, migration.result().stderr
+        wait_for_two_voters(agent)
+        # Only an agent without the `consul` block accepts a policy.
+        with running(
+            Svcmesh("new", "127.0.57.3", tmp_path, f"-retry-join={SVCMESH_ADDRESS}")
+        ) as new:
+            wait_until(lambda: new.http("/v1/kv/key"), what=new.output)
+            new.http("/v1/routing/*", method="PUT", body={"NearestN": 1})
+            wait_until(lambda: agent.http("/v1/routing"), what="the policy")
+            new.http("/v1/agent/leave", method="PUT")
+        rollback = others.submit(host.migrate, "-back")
+        assert "no longer fail over: *." in move("-back")
+        assert rollback.result().returncode == 0, rollback.result().stderr
+        assert [one["Name"] for one in agent.http("/v1/routing")] == ["*"]

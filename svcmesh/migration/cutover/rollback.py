@@ -17,6 +17,7 @@ from typing import Final
 
 from gossip.serf.events import MemberStatus
 from svcmesh.errors import SvcmeshError
+from svcmesh.lib.phrases import join_truncated
 from svcmesh.migration.coexistence.consul_rpc import trigger_election
 from svcmesh.migration.cutover.consul import ConsulError
 from svcmesh.migration.cutover.export import ExportedState, KeyPreExport, export_keys, export_rest
@@ -49,6 +50,11 @@ MESH_CHANGED: Final = (
     "the service mesh has changed since the cutover, and a rollback restores Consul's earlier "
     "intentions, config entries and CA: pass -yes, then repeat those changes in Consul"
 )
+POLICIES_IGNORED: Final = (
+    "Consul has no routing policies, so these stop working with the rollback, and their names no "
+    "longer fail over: {}. The svcmesh agents keep them, and follow them again after a new cutover"
+)
+POLICIES_SHOWN: Final = 10
 
 
 class StoreRollback:
@@ -105,6 +111,8 @@ class StoreRollback:
             f"Read everything in {self._time() - began_at:.1f} s: {size_bytes / 1e6:.1f} MB for "
             f"{', '.join(self._targets)}"
         )
+        if policies := [row.record.id for row in self._agent.catalog.view.routing]:
+            report.add_line(POLICIES_IGNORED.format(join_truncated(policies, POLICIES_SHOWN)))
         if self._request.is_dry:
             keys.file.close()
             report.add_line(
