@@ -34,7 +34,7 @@ from tests.svcmesh.catalog.external.test_storage import (
     lose_withdrawals,
 )
 from tests.svcmesh.catalog.replica.external.stores import Agent, entry, key
-from tests.svcmesh.lib.disk.faults import Disk, failing
+from tests.svcmesh.lib.disk.faults import Disk, failing, failing_stat
 from tests.svcmesh.queries.records import query_record
 
 JOURNAL = "external.journal"
@@ -250,6 +250,14 @@ def test_unreadable_journal_prevents_the_start_and_is_named(tmp_path):
     recovery = Recovery(tmp_path / "s", node_id="s", datacenter="dc1", is_server=True)
     with pytest.raises(StorageError, match=f"cannot read .*{JOURNAL}"):
         recovery.open(epoch=1, expired_ms=0, is_expected=True)
+
+
+def test_journal_that_cannot_be_examined_is_not_replaced(tmp_path):
+    (path := tmp_path / JOURNAL).write_bytes(JOURNAL_OF_1_2_0)
+    recovery = Recovery(tmp_path, node_id="s", datacenter="dc1", is_server=True)
+    with failing_stat(path), pytest.raises(StorageError, match=f"cannot read .*{JOURNAL}"):
+        recovery.open(epoch=1, expired_ms=0, is_expected=True)
+    assert path.read_bytes() == JOURNAL_OF_1_2_0
 
 
 def test_start_durably_removes_the_checksum_before_the_journal_changes(tmp_path):

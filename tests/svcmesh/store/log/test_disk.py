@@ -35,7 +35,7 @@ from svcmesh.store.log.disk import (
     replace_entries,
 )
 from svcmesh.store.log.snapshot_format import HEADER, encode_snapshot, open_snapshot_bytes
-from tests.svcmesh.lib.disk.faults import Crash, Disk, disk_full_error, failing
+from tests.svcmesh.lib.disk.faults import Crash, Disk, disk_full_error, failing, failing_stat
 
 ONE = ServerId("one")
 
@@ -65,6 +65,16 @@ def loaded(directory: Path) -> LoadedState:
     state = disk.load()
     disk.close()
     return state
+
+
+def test_log_that_cannot_be_examined_is_not_replaced(tmp_path):
+    log = written(tmp_path)
+    with (
+        failing_stat(log, tmp_path / "snapshot"),
+        pytest.raises(StorageError, match="output error"),
+    ):
+        RaftDisk(tmp_path).load()
+    assert len(loaded(tmp_path).entries) == 3
 
 
 def test_rewritten_log_has_bounded_frames(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
