@@ -2,7 +2,6 @@
 
 import re
 from contextlib import suppress
-from uuid import uuid4
 
 import dnslib
 import h2.connection
@@ -14,11 +13,11 @@ from svcmesh.lib.golang.protobuf import text
 from tests.simulation.clients import NXDOMAIN, SERVFAIL, Query
 from tests.simulation.kernel.network import Host
 from tests.simulation.kernel.sockets import TcpSocket, UdpSocket
+from tests.simulation.scenarios.acl_settings import ROOT, acl, enforce
 from tests.simulation.scenarios.test_eureka_failover import EurekaRequest
 
 pytestmark = pytest.mark.slow
 
-ROOT = str(uuid4())
 ADVICE = 'Add acl { enabled = true, default_policy = "deny" }'
 REQUESTS = [
     ("GET", "health/service/payroll", None),
@@ -35,11 +34,6 @@ REQUESTS = [
 ]
 
 
-def acl(**settings):
-    tokens = {"master": ROOT, "agent": ROOT}
-    return {"enabled": True, "default_policy": "deny", "tokens": tokens} | settings
-
-
 def start(cluster, names="s1 c1", **client_settings):
     """Start servers that only record denials, and clients without ACLs."""
     nodes = cluster.add(names)
@@ -50,13 +44,6 @@ def start(cluster, names="s1 c1", **client_settings):
     nodes[0].register("payroll", 5432)
     cluster.advance(1)
     return nodes
-
-
-def enforce(cluster, *servers, is_enforced=True):
-    for server in servers:
-        server.settings["acl"]["enforce"] = is_enforced
-        server.reload()
-    cluster.advance(2)
 
 
 def allow_anonymous(server, rules):

@@ -38,3 +38,20 @@ def test_server_with_certificates_warns_if_tls_is_optional(text: str, missing: l
 def test_unprotected_gossip_causes_a_warning(text: str, settings: list[str]) -> None:
     gaps = gossip_gaps(configured(text), has_gossip_key=KEY in text)
     assert [one.text.split()[0] for one in gaps] == settings
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("", True),
+        ("acl { enabled = true }", True),
+        ('acl { default_policy = "deny" }', True),
+        ('acl_datacenter = "dc1"', True),
+        ("acl { enabled = false }", False),
+        ('acl { enabled = true, default_policy = "allow" }', False),
+        ('acl { enabled = true, default_policy = "deny" }', False),
+        ('acl_datacenter = "dc1" acl_default_policy = "deny"', False),
+    ],
+)
+def test_agent_is_open_by_omission_only_if_the_deciding_setting_is_missing(text, expected):
+    assert configured(text).is_open_by_omission is expected
