@@ -83,3 +83,29 @@ def test_without_a_quorum_only_the_changed_token_is_refused_and_lookups_go_on(cl
 
     s3.start()
     cluster.wait_until(lambda: register(deleted).status == 403)
+
+
+def test_without_a_quorum_an_edited_policy_allows_what_both_versions_allow(cluster):
+    s1, s2, s3 = cluster.start("s1 s2 s3", secure=True)
+
+    def policy(*services):
+        rules = (f'service "{name}" {{ policy = "write" }}' for name in services)
+        return {"Name": "app", "Rules": " ".join(rules)}
+
+    policy_id = s1.put("acl/policy", policy("kept", "removed"))["ID"]
+    secret = s1.put("acl/token", {"Policies": [{"ID": policy_id}]})["SecretID"]
+    cluster.advance(3)
+    s2.kill()
+    s3.kill()
+    s1.begin("PUT", f"acl/policy/{policy_id}", policy("kept", "added"))
+    cluster.advance(10)
+
+    def statuses():
+        return [
+            s1.http("PUT", "agent/service/register", {"Name": name}, token=secret).status
+            for name in ("kept", "removed", "added")
+        ]
+
+    assert statuses() == [200, 403, 403]
+    s2.start()
+    cluster.wait_until(lambda: statuses() == [200, 403, 200])
