@@ -3,6 +3,7 @@
 import json
 import re
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Final
 
 from msgspec import Struct
@@ -50,6 +51,8 @@ class PolicyText(Struct, frozen=True):
     rules: tuple[Rule, ...]
     unknown: tuple[str, ...] = ()
     """Unknown resource types. Consul accepts them silently, so existing policies may have some."""
+    repeated: tuple[str, ...] = ()
+    """Keys with two different values in one block. Only stored policies may have some."""
 
 
 def parse_policy(text: str, *, policy: str = "") -> PolicyText:
@@ -59,9 +62,11 @@ def parse_policy(text: str, *, policy: str = "") -> PolicyText:
         RulesError: The policy is invalid.
     """
     text = text.removeprefix("\ufeff")
-    fields = _parse_json(text) if text.lstrip().startswith("{") else _parse_hcl(text)
+    repeated: list[str] = []
+    fields = (_parse_json if text.lstrip().startswith("{") else _parse_hcl)(text, repeated)
     rules: list[Rule] = []
     unknown: list[str] = []
+    repeated += _case_conflicts(fields)
     for given, value in fields.items():
         head = given.lower()
         if head not in _HEADS:
@@ -77,12 +82,13 @@ def parse_policy(text: str, *, policy: str = "") -> PolicyText:
                 rules.append(Rule(resource, "", False, _access(value, head), policy))
             continue
         for name, body in _blocks(value, head):
+            repeated += _case_conflicts(body)
             access = _access(_field(body, "policy"), head, name)
             if resource is Resource.SERVICE and (intentions := _field(body, "intentions")):
                 allowed = _access(intentions, f"{head} intentions", name)
                 rules.append(Rule(Resource.INTENTION, name, is_prefix, allowed, policy))
             rules.append(Rule(resource, name, is_prefix, access, policy))
-    return PolicyText(tuple(rules), tuple(unknown))
+    return PolicyText(tuple(rules), tuple(unknown), tuple(repeated))
 
 
 def translate_rules(text: str) -> str:
@@ -95,7 +101,7 @@ def translate_rules(text: str) -> str:
     from svcmesh.lib.golang.hcl_layout import format_hcl
 
     if text.lstrip().startswith("{"):
-        text = "\n".join(_as_hcl(_parse_json(text)))
+        text = "\n".join(_as_hcl(_parse_json(text, [])))
     try:
         return format_hcl(text, _PREFIXED)
     except HclError as error:
@@ -113,21 +119,21 @@ def _as_hcl(fields: Mapping[str, object]) -> Iterator[str]:
             yield f"{head} = {json.dumps(value)}"
 
 
-def _parse_hcl(text: str) -> Mapping[str, object]:
+def _parse_hcl(text: str, repeated: list[str]) -> Mapping[str, object]:
     # Imported lazily, because an agent without ACLs never needs it.
     from svcmesh.lib.golang.hcl import HclError, parse_hcl
 
     try:
-        return parse_hcl(text)
+        return parse_hcl(text, repeated.append)
     except HclError as error:
         raise RulesError(f"{NOT_PARSED}: {error}") from None
 
 
-def _parse_json(text: str) -> Mapping[str, object]:
+def _parse_json(text: str, repeated: list[str]) -> Mapping[str, object]:
     # As in Consul, a comma may follow the last field.
     text = _TEXT_OR_LAST_COMMA.sub(lambda found: " " if found[0] == "," else found[0], text)
     try:
-        fields = json.loads(text, object_pairs_hook=_joined)
+        fields = json.loads(text, object_pairs_hook=partial(_joined, repeated))
     except json.JSONDecodeError as error:
         problem = common_mistake(error) or f"At {error.lineno}:{error.colno}: {error.msg}"
         raise RulesError(f"{NOT_PARSED}: {problem}") from None
@@ -139,7 +145,7 @@ def _parse_json(text: str) -> Mapping[str, object]:
     return fields
 
 
-def _joined(pairs: list[tuple[str, object]]) -> dict[str, object]:
+def _joined(repeated: list[str], pairs: list[tuple[str, object]]) -> dict[str, object]:
     """Build a JSON object, merging blocks with duplicate keys as HCL does so no deny is lost."""
     found: dict[str, object] = {}
     for key, value in pairs:
@@ -150,6 +156,8 @@ def _joined(pairs: list[tuple[str, object]]) -> dict[str, object]:
                 *(value if isinstance(value, list) else [value]),
             ]
         else:
+            if found.get(key, value) != value:
+                repeated.append(key)
             found[key] = value
     return found
 
@@ -169,6 +177,17 @@ def _objects(value: object, head: str) -> list[Mapping[str, object]]:
         expected = f'{head} "NAME" {{ policy = "read" }}'
         raise RulesError(f"{NOT_PARSED}: {head}: expected {expected}")
     return objects
+
+
+def _case_conflicts(block: Mapping[str, object]) -> Iterator[str]:
+    """Yield the keys that are repeated in another case with a different value.
+
+    Inner blocks are skipped, because all of them apply.
+    """
+    first: dict[str, object] = {}
+    for key, value in block.items():
+        if not isinstance(value, dict | list) and first.setdefault(key.lower(), value) != value:
+            yield key
 
 
 def _field(body: Mapping[str, object], name: str) -> object:

@@ -39,6 +39,32 @@ def test_equivalent_hcl_and_json_policies_give_the_same_rules(text: str) -> None
     assert rules_of(text) == [("key", "a/", True, "write"), ("operator", "", False, "read")]
 
 
+@pytest.mark.parametrize(
+    ("text", "repeated"),
+    [
+        ('operator = "deny" operator = "write"', ["operator"]),
+        ('operator = "deny" Operator = "write"', ["Operator"]),
+        ('key "a" { policy = "deny" policy = "write" }', ["policy"]),
+        ('key "a" { policy = "deny" POLICY = "write" }', ["POLICY"]),
+        ('service "a" { policy="read" intentions="deny" Intentions="write" }', ["Intentions"]),
+        ('{"operator": "deny", "operator": "write"}', ["operator"]),
+        ('{"key": {"a": {"policy": "deny", "Policy": "write"}}}', ["Policy"]),
+        ('{"key": {"a": {"policy": "deny"}}, "key": []}', []),
+        ('operator = "read" operator = "read" OPERATOR = "read"', []),
+        ('key "a" { policy = "deny" } Key "a" { policy = "write" }', []),
+        ('key { "a" { policy = "deny" } "A" { policy = "write" } }', []),
+    ],
+)
+def test_key_with_two_different_values_in_one_block_is_reported(text, repeated):
+    assert list(parse_policy(text).repeated) == repeated
+
+
+def test_stored_policy_with_two_values_keeps_granting_the_last():
+    assert rules_of('key "a" { policy = "deny" Policy = "write" }') == [
+        ("key", "a", False, "write")
+    ]
+
+
 def test_comma_in_a_name_is_preserved() -> None:
     assert rules_of('{"key": {"a,}": {"policy": "read",},},}') == [("key", "a,}", False, "read")]
 

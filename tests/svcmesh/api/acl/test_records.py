@@ -63,6 +63,13 @@ async def test_built_in_policy_cannot_be_restricted_or_deleted(leader, id_):
     assert (renamed.status == 200) is (id_ == GLOBAL_MANAGEMENT)
 
 
+async def test_policy_with_two_values_for_one_key_is_refused(leader):
+    rules = 'operator = "deny"\noperator = "write"'
+    assert "'operator' has two different values" in await leader.error(
+        "policy", Name="a", Rules=rules
+    )
+
+
 async def test_prefix_of_built_in_policies_is_reserved_in_any_case(leader):
     assert "is reserved" in await leader.error("policy", Name="BuiltIn/a")
 
