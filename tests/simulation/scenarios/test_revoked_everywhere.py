@@ -215,3 +215,17 @@ def test_revoked_token_reads_nothing_new_and_writes_nothing(cluster, situation, 
     leaks = accepted["deleted"] + accepted["emptied"]
     assert not leaks, ", ".join(sorted(set(leaks)))
     assert accepted["kept"] or situation in (long_cut, one_way_cut)
+
+
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+def test_write_does_not_wait_for_an_index(cluster, method):
+    """Its token could be revoked meanwhile."""
+    (s1,) = cluster.start("s1", secure=True)
+    entry = {"Kind": "service-defaults", "Name": "web"}
+    s1.put("config", entry)
+    path, body = ("config", entry) if method == "PUT" else ("config/service-defaults/web", None)
+    index = s1.http("GET", "config/service-defaults").index
+    request = s1.begin(method, f"{path}?index={index}", body)
+    cluster.advance(1)
+    assert request.is_done()
+    assert request.wait().status == 200
