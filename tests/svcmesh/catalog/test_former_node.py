@@ -43,6 +43,12 @@ def test_external_node_with_the_local_name_is_deleted_with_its_records() -> None
     assert remaining_external_nodes(*(("Host-9", body) for body in BODIES)) == {"other"}
 
 
+def test_replacing_an_external_node_logs_a_warning_with_its_services(caplog):
+    remaining_external_nodes(*(("Host-9", body) for body in BODIES))
+    (warning,) = [one.getMessage() for one in caplog.records if one.levelname == "WARNING"]
+    assert warning.endswith("removed_services=[api-1]")
+
+
 @pytest.mark.parametrize("name", ["host-9", "host-9.example.com"])
 def test_external_node_with_the_local_id_is_deleted(name: str) -> None:
     assert remaining_external_nodes((name, NodeRecord(name, "10.0.0.9", "dc1", id=LOCAL_ID))) == {
