@@ -14,6 +14,7 @@ from svcmesh.lib.golang.json_fields import replace_lone_surrogates
 from svcmesh.lib.json_text import common_mistake
 
 NOT_PARSED: Final = "Failed to parse ACL rules"
+_TOO_DEEP: Final = f"{NOT_PARSED}: nested too deep"
 
 _ACCESS: Final = {access.name.lower(): access for access in AccessLevel}
 _WITHOUT_PREFIX: Final = UNNAMED_RESOURCES | {Resource.INTENTION}
@@ -101,7 +102,10 @@ def translate_rules(text: str) -> str:
     from svcmesh.lib.golang.hcl_layout import format_hcl
 
     if text.lstrip().startswith("{"):
-        text = "\n".join(_as_hcl(_parse_json(text, [])))
+        try:
+            text = "\n".join(_as_hcl(_parse_json(text, [])))
+        except RecursionError:
+            raise RulesError(_TOO_DEEP) from None
     try:
         return format_hcl(text, _PREFIXED)
     except HclError as error:
@@ -138,7 +142,7 @@ def _parse_json(text: str, repeated: list[str]) -> Mapping[str, object]:
         problem = common_mistake(error) or f"At {error.lineno}:{error.colno}: {error.msg}"
         raise RulesError(f"{NOT_PARSED}: {problem}") from None
     except RecursionError:
-        raise RulesError(f"{NOT_PARSED}: nested too deep") from None
+        raise RulesError(_TOO_DEEP) from None
     if "\\ud" in text.lower():
         fields = replace_lone_surrogates(fields)
     assert isinstance(fields, dict)

@@ -26,7 +26,9 @@ _NANOSECONDS_MAX: Final = 2**63
 """The smallest duration that overflows Go's `time.Duration`."""
 _NUMBER_AND_UNIT: Final = re.compile(r"([0-9]+\.?[0-9]*|\.[0-9]+)([^0-9.]*)")
 _TIMESTAMP: Final = re.compile(
-    r"(?P<whole>\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.(?P<digits>\d+))?(?P<zone>Z|[+-]\d\d:\d\d)",
+    # `datetime` accepts the hour 24, which RFC 3339 forbids.
+    r"(?P<whole>\d{4}-\d\d-\d\dT(?!24)\d\d:\d\d:\d\d)"
+    r"(?:\.(?P<digits>\d+))?(?P<zone>Z|[+-]\d\d:\d\d)",
     re.ASCII,
 )
 _NO_BASE64: Final = re.compile(r"[^A-Za-z0-9+/=\r\n]")

@@ -7,6 +7,7 @@ from typing import Final
 import orjson
 
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields, replace_lone_surrogates
+from svcmesh.lib.json_text import check_depth
 from svcmesh.net.http.messages import ApiError, Request
 
 DECODE_FAILED: Final = "Request decode failed"
@@ -48,6 +49,7 @@ def _first_value(body: bytes, template: str, problem: str) -> object:
     text = body.decode("utf-8", "replace").lstrip(" \t\r\n")
     try:
         value, _ = _DECODER.raw_decode(text)
+        check_depth(value)
         return replace_lone_surrogates(value)
     except (ValueError, RecursionError) as error:
         at_end = isinstance(error, json.JSONDecodeError) and error.pos >= len(text.rstrip())

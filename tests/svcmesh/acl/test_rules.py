@@ -250,3 +250,8 @@ def test_list_access_exists_only_for_keys() -> None:
 def test_legacy_rules_that_cannot_be_parsed_are_rejected() -> None:
     with pytest.raises(RulesError, match="Failed to parse rules"):
         translate_rules("key {")
+
+
+def test_translation_of_deeply_nested_json_is_refused():
+    with pytest.raises(RulesError, match="nested too deep"):
+        translate_rules('{"a":' * 3000 + "1" + "}" * 3000)

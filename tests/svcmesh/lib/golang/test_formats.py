@@ -8,6 +8,7 @@ from svcmesh.lib.golang.formats import (
     join_host_port,
     parse_bool,
     parse_duration,
+    parse_rfc3339_ns,
     parse_uint,
 )
 
@@ -104,3 +105,9 @@ def test_error_list_counts_and_lists_errors() -> None:
 def test_long_invalid_duration_is_rejected_without_backtracking(text):
     with pytest.raises(ValueError, match=r"time: (unknown|missing) unit"):
         parse_duration(text)
+
+
+def test_timestamp_with_the_hour_24_is_rejected():
+    assert parse_rfc3339_ns("1970-01-01T23:00:00Z") == 23 * 3600 * 10**9
+    with pytest.raises(ValueError, match="expected a time"):
+        parse_rfc3339_ns("1970-01-01T24:00:00Z")

@@ -34,7 +34,7 @@ def test_body_that_go_decodes_is_accepted(body: bytes, name: str) -> None:
         b"", b" ", b"nope", b"{", b'{"Name":"a"', b"{'Name':'a'}", b'{"Name":"a",}', b"\xff\xfe",
         b'\xef\xbb\xbf{"Name":"a"}', b'{"Name":"a\nb"}', b'{"Port":1e999,"Name":"a"}',
         b'{"Port":NaN,"Name":"a"}', b"[" * 100_000, b'{"a":' * 100_000,
-        b'{"a":' * 700 + b'"\xff"' + b"}" * 700,
+        b'{"a":' * 700 + b'"\xff"' + b"}" * 700, b'{"Meta":' * 2000 + b"1" + b"}" * 2000,
     ],
 )  # fmt: skip
 def test_other_bodies_are_400(body: bytes) -> None:
