@@ -29,6 +29,17 @@ def test_only_the_first_of_two_writes_based_on_one_version_succeeds(cluster):
     assert save(s1, path, stored, "cart").status == 200
 
 
+def test_deletion_removes_only_the_version_that_was_read(cluster):
+    s1, c1 = cluster.start("s1 c1")
+    path = create(s1)
+    (first,) = s1.get(f"{path}?cas")
+    assert save(s1, path, first, "shop").status == 200
+    assert c1.http("DELETE", f"{path}?cas={first['Hash']}").status == 409
+    (second,) = s1.get(f"{path}?cas")
+    assert c1.http("DELETE", f"{path}?cas={second['Hash']}").status == 200
+    assert s1.get("query") == []
+
+
 def test_only_one_of_two_simultaneous_writes_on_different_agents_succeeds(cluster):
     s1, *clients = cluster.start("s1 c1 c2")
     path = create(s1)

@@ -33,6 +33,14 @@ def test_token_digest_matches_the_previous_release() -> None:
     assert digest_of(TOKEN).hex() == "a97120175872460ede1e40d46ce38b0a"
 
 
+def test_hash_of_a_stored_token_stays_as_in_the_previous_release():
+    assert TOKEN.hash == "uomMUwMm2imqgnLOV2O8TS5Aj1vkenrHocc68rC+no0="
+
+
+def test_change_to_the_exact_hash_is_replicated():
+    assert digest_of(replace(TOKEN, has_exact_hash=True)) != digest_of(TOKEN)
+
+
 TEMPLATES = (TemplatedPolicy("builtin/dns"),)
 RULE = BindingRule("b", "m", BindType.SERVICE, "web")
 

@@ -2,9 +2,11 @@
 
 import pytest
 
-from svcmesh.acl.records import GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY
+from gossip.serf.events import MemberStatus
+from svcmesh.acl.records import GLOBAL_MANAGEMENT, GLOBAL_READ_ONLY, Policy
 from svcmesh.api.acl.records import TRIES_MAX
 from tests.svcmesh.api.acl.leader import FROM_PRIMARY
+from tests.svcmesh.api.fakes import member
 from tests.svcmesh.api.secured import METHOD, SOME_ID
 
 BODIES = {
@@ -104,7 +106,7 @@ async def test_secondary_datacenter_sends_policies_and_roles_to_the_primary(lead
 async def test_write_with_cas_replaces_only_that_version(leader, kind):
     method = await leader.put("auth-method", **METHOD)
     first = method if kind == "auth-method" else await leader.put(kind, **BODIES.get(kind, {}))
-    path = f"{kind}/{first.get('AccessorID') or first.get('ID') or first['Name']}"
+    path = path_of(kind, first)
     field = "Hash" if "Hash" in first else "ModifyIndex"
     # Not escaped, as a shell script would send it.
     second = await leader.put(f"{path}?cas={first[field]}", **first | {"Description": "second"})
@@ -112,6 +114,77 @@ async def test_write_with_cas_replaces_only_that_version(leader, kind):
         refused = await leader.call("PUT", f"{path}?cas={version}", first)
         assert (refused.status, refused.text.split()[-1]) == (409, str(second[field]))
     assert await leader.get(path) == second
+
+
+SERVICE = {"ServiceIdentities": [{"ServiceName": "web", "Datacenters": ["dc1"]}]}
+NODE = {"NodeIdentities": [{"NodeName": "web", "Datacenter": "dc1"}]}
+
+
+def path_of(kind, record):
+    return f"{kind}/{record.get('AccessorID') or record.get('ID') or record['Name']}"
+
+
+@pytest.mark.parametrize(
+    ("kind", "first", "second"),
+    [
+        ("token", SERVICE, NODE),
+        ("role", {"Name": "a"} | SERVICE, {"Name": "a"} | NODE),
+        (
+            "policy",
+            {"Name": "a", "Rules": 'acl = "read"'},
+            {"Name": "a", "Description": 'acl = "read"'},
+        ),
+        ("policy", {"Name": "a", "Datacenters": ["x", "y"]}, {"Name": "a", "Datacenters": ["xy"]}),
+    ],
+)
+async def test_versions_whose_fields_join_to_the_same_text_have_different_hashes(
+    leader, kind, first, second
+):
+    created = await leader.put(kind, **first)
+    path = f"{path_of(kind, created)}?cas={created['Hash']}"
+    await leader.put(path, **second)
+    assert (await leader.call("PUT", path, first)).status == 409
+
+
+@pytest.mark.parametrize("pool", ["lan", "wan"])
+async def test_hash_that_an_older_server_shows_is_accepted_while_that_server_is_a_member(
+    leader, pool
+):
+    table = leader.agent.lan.servers if pool == "lan" else leader.agent.wan.table
+    policy = await leader.put("policy", Name="a")
+    path = f"policy/{policy['ID']}?cas={(inexact := Policy('', 'a').hash)}"
+    table.append(member("left", MemberStatus.LEFT, role="consul", svcmesh="2.0.0"))
+    assert (await leader.call("PUT", path, policy)).status == 409
+    table.append(member("old", MemberStatus.FAILED, role="consul", svcmesh="2.0.0"))
+    assert (await leader.put(path, **policy))["Hash"] == inexact
+
+
+@pytest.mark.parametrize("kind", [*BODIES, "token", "auth-method"])
+async def test_deletion_with_cas_removes_only_that_version(leader, kind):
+    method = await leader.put("auth-method", **METHOD)
+    first = method if kind == "auth-method" else await leader.put(kind, **BODIES.get(kind, {}))
+    path, field = path_of(kind, first), "Hash" if "Hash" in first else "ModifyIndex"
+    second = await leader.put(path, **first | {"Description": "second"})
+    for version in first[field], 0, "":
+        assert (await leader.call("DELETE", f"{path}?cas={version}")).status == 409
+    assert await leader.get(path) == second
+    assert (await leader.call("DELETE", f"{path}?cas={second[field]}")).json is True
+    assert (await leader.call("GET", path)).status in (403, 404)
+    repeated = await leader.call("DELETE", f"{path}?cas={second[field]}")
+    assert repeated.status == (await leader.call("DELETE", path)).status
+
+
+async def test_deletion_with_cas_keeps_a_version_that_was_written_after_its_comparison(leader):
+    role, write = await leader.put("role", Name="a"), leader.agent.store.write
+
+    async def update_first(command):
+        leader.agent.store.write = write
+        await leader.put(f"role/{role['ID']}", Name="b")
+        return await write(command)
+
+    leader.agent.store.write = update_first
+    assert (await leader.call("DELETE", f"role/{role['ID']}?cas={role['Hash']}")).status == 409
+    assert [one["Name"] for one in await leader.get("roles")] == ["b"]
 
 
 async def test_unescaped_plus_in_cas_matches_the_hash(leader):
