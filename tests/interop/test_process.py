@@ -3,8 +3,10 @@
 import json
 import re
 import signal
+import socket
 import subprocess
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 
@@ -118,3 +120,25 @@ def test_service_survives_a_kill_and_a_truncated_journal_line(tmp_path: Path) ->
     with running(again):
         assert list(again.http("/v1/agent/services")) == ["web"]
         wait_until(lambda: "discarded an incomplete last line" in again.output(), what=again.output)
+
+
+@pytest.mark.parametrize("state", ["running", "stopping"])
+@pytest.mark.parametrize("flags", [(), ("-server", "-bootstrap")], ids=["client", "server"])
+def test_stopping_agent_imports_nothing(tmp_path, monkeypatch, flags, state):
+    """A package downgrade removes the directory of the running agent's Python."""
+    (systemctl := tmp_path / "systemctl").write_text(f"#!/bin/sh\necho {state}\n")
+    systemctl.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
+    monkeypatch.setenv("NOTIFY_SOCKET", address := f"@{uuid4()}")
+    settings = "-hcl=leave_on_terminate = false leave_on_shutdown = true"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(address.replace("@", "\0"))
+        manager.settimeout(PATIENCE_S)
+        with running(Svcmesh("n1", "127.0.24.2", tmp_path, settings, *flags)) as agent:
+            while manager.recv(4096) != b"READY=1":
+                pass
+            assert agent.terminate() == 0
+    _, stop = agent.output().split("Caught: signal=SIGTERM")
+    assert ("Graceful leave" in stop) is (state == "stopping")
+    assert re.findall(r"import time:.*", stop) == []
