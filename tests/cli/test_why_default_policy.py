@@ -21,7 +21,8 @@ def _agent(api: StubApi) -> None:
 def test_datacenter_that_could_not_be_asked_is_named(
     run: Run, api: StubApi, name: str, is_known: bool, not_asked: list[str] | None, names: str
 ) -> None:
-    api.answer("/v1/agent/why/dns/web", {"Instances": [], "NotAsked": not_asked})
+    verdicts = {"Instances": [], "Policy": "", "Step": "", "NotAsked": not_asked}
+    api.answer("/v1/agent/why/dns/web", verdicts)
     if is_known:
         removal = {"ServiceID": "web", "Node": "n1", "At": "2026-01-01T00:00:00Z", "Reason": ""}
         api.answer("/v1/agent/why/service/web", FORMER | {"Former": [removal]})
