@@ -1,7 +1,7 @@
 """`svcmesh keyring -rotate`: replaces a gossip pool's key without locking out any member.
 
 There is no lock. The keys are checked before and after the new one is installed, so at most one of
-two rotations goes on. Otherwise, one could remove the key that some members use for the other.
+two rotations continues. Otherwise, one could remove a key that the other has made primary.
 """
 
 from collections.abc import Sequence
@@ -121,7 +121,7 @@ class KeyRotation:
             raise RotationRefusedError("the LAN pool shares it. Omit -wan to rotate it in both")
 
     def _check(self, ring: Json, keys: set[str]) -> None:
-        """Refuse to go on unless every member is alive and has exactly `keys`."""
+        """Refuse to continue unless every member is alive and has exactly `keys`."""
         if ring["Keys"] != dict.fromkeys(keys, ring["NumNodes"]):
             raise RotationRefusedError(
                 "another rotation is running or unfinished, or a host has just joined. If no "

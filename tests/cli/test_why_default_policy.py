@@ -1,4 +1,4 @@
-"""What `svcmesh why` says about the default routing policy."""
+"""The notes of `svcmesh why` on the default routing policy."""
 
 import pytest
 

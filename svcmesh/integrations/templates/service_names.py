@@ -19,7 +19,7 @@ class ServiceName(NamedTuple):
 
 
 class Interpretations(NamedTuple):
-    """What a name can mean. There can be several, because names may contain `.` and `@`."""
+    """The possible meanings of a name, which is ambiguous if it contains `.` or `@`."""
 
     names: list[ServiceName]
     """The most literal interpretation comes first."""
@@ -28,7 +28,7 @@ class Interpretations(NamedTuple):
 
 
 def interpret(text: str, tag: str, datacenter: str, domains: Iterable[str]) -> Interpretations:
-    """Return what `text` can mean. `domains` are the agent's, in lowercase with a final dot.
+    """Return the possible meanings of `text`. `domains` are in lowercase, with a final dot.
 
     If `tag` or `datacenter` is given, `text` is not searched for one. Only a name with a domain is
     a DNS name, because `go.micro.service.cart` is the name of a service.
