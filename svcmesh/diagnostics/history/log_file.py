@@ -16,7 +16,9 @@ from zlib import crc32
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
+from svcmesh.catalog.replica.bodies import shared_text
 from svcmesh.catalog.view.change_log import Change
 from svcmesh.diagnostics.history.inventory import Tallies, apply_changes
 from svcmesh.lib.disk.durable import replace_file, write_all
@@ -89,7 +91,7 @@ class ChangeLogFile:
                 if text.startswith(b"{"):
                     tallies, begin = _read_tallies(text), len(changes)
                 else:
-                    changes.append(_read_change(text))
+                    changes.append(_with_shared_texts(_read_change(text)))
             except msgspec.MsgspecError:
                 continue
         self._size_bytes = len(content) - len(lines[-1])
@@ -136,6 +138,23 @@ class ChangeLogFile:
         retained, size_bytes = _newest([*changes])
         replace_file(self._path, chain([head], _chunks(retained), [last]))
         self._size_bytes = len(head) + size_bytes + len(last)
+
+
+def _with_shared_texts(read: Change) -> Change:
+    """Return `read` without its own copies of the texts that many changes repeat."""
+    return replace(
+        read,
+        node=shared_text(read.node),
+        node_id=shared_text(read.node_id),
+        service=shared_text(read.service),
+        service_id=shared_text(read.service_id),
+        check_id=shared_text(read.check_id),
+        check=shared_text(read.check),
+        old=shared_text(read.old),
+        new=shared_text(read.new),
+        text=shared_text(read.text),
+        writer=shared_text(read.writer),
+    )
 
 
 def _newest(changes: Sequence[Change]) -> tuple[Sequence[Change], int]:

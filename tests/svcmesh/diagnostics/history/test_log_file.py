@@ -37,6 +37,14 @@ def test_written_history_round_trips(path: Path) -> None:
     assert found.tallies == {"s web": "7", "s db": "1"}
 
 
+def test_loaded_changes_share_their_texts(path: Path) -> None:
+    written(path, change(1), change(2))
+    found = ChangeLogFile(path).load()
+    assert found is not None
+    first, second = found.changes
+    assert first.text is second.text
+
+
 def test_full_inventory_supersedes_earlier_tallies(path: Path) -> None:
     written(path, tally("web", "", "1"), tally("old", "", "1"))
     found = ChangeLogFile(path).load()
