@@ -6,6 +6,7 @@ import time
 
 from cryptography import x509
 
+from tests.simulation.downtime import disagreements
 from tests.simulation.kernel.network import network
 from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.model import discovery
@@ -42,7 +43,7 @@ class Inspection:
         checks = [self._members, self._servers, self._records, self._lookups, self._sessions]
         checks += [self._watches, self._certificate, self._resources]
         if self._is_whole:
-            checks += [self._catalog, self._doctor]
+            checks += [self._catalog, self._doctor, self._downtime]
         elif any(node.is_server and node.is_stopped for node in self._cluster.nodes):
             checks.remove(self._servers)  # Autopilot may have removed the stopped ones.
             if not all(map(self._state.has_quorum, self._cluster.datacenters)):
@@ -153,6 +154,14 @@ class Inspection:
         expect("nodes", f"the nodes on {node}", found, expected)
         agrees = read(node, "agent/consistency").json["Agrees"]
         expect("consistency", f"{node} agrees with its peers", agrees, True)
+
+    def _downtime(self, node):
+        services = [
+            lookup.service
+            for lookup in self._state.lookups(node)
+            if lookup.kind.is_in_health_api and lookup.datacenter == node.datacenter
+        ]
+        expect("downtime", "the history differs from DNS", disagreements(node, services), [])
 
     def _doctor(self, node):
         # A stateful firewall can pass UDP, so that `doctor` finds it before gossip does:

@@ -76,3 +76,4 @@ def _continue(site, name, unfinished):
     for _ in event or ():
         unfinished[name] = event
         break
+    site.check_downtime()

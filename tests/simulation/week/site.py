@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from math import inf
 from random import Random
 
+from tests.simulation.downtime import disagreements
 from tests.simulation.kernel.scheduler import scheduler
 from tests.simulation.kernel.sockets import TcpSocket
 from tests.simulation.log import logger
@@ -91,6 +92,13 @@ class Site:
     def pause(self, least_s, most_s):
         self.cluster.advance(self.rng.uniform(least_s, most_s))
 
+    def check_downtime(self):
+        """Compare one agent's history with its DNS. A change may come between the requests."""
+        node = self.rng.choice([*self.available_since])
+        services = sorted({one.service for one in self.instances} - self.policies.keys())
+        if disagreements(node, services) and (found := disagreements(node, services)):
+            self.report("downtime-agrees-with-dns", found[0])
+
     # Applications, run as by the systemd unit in rolling-deployments.md#other-languages
 
     def deploy(self, service, nodes, tag=""):
@@ -109,6 +117,7 @@ class Site:
             for one in instances:
                 self.register(one)
             self.pause(0, 6)
+            self.check_downtime()
             for one in instances:
                 self.listen(one)
             self.wait_until_passing(*instances)
