@@ -5,17 +5,18 @@ from typing import Final
 
 from ..arguments import ANY_NUMBER, Arguments
 from ..client import READER, Client, Json, failing
-from ..errors import CommandError
+from ..errors import ApiError, CommandError
 from ..flags import command, flag
 from ..output import echo, echo_lines
 from ..tables import FORMAT, print_json, print_table
 
 NO_MATCH_STATUS: Final = 1
+FAILURE_STATUS: Final = 2
 _HEADER: Final = ("Kind", "Name", "Node", "Address", "Status", "Why")
 _ACTION: Final = "action"
 
 
-@command(arguments=Arguments("TEXT", literal_max=ANY_NUMBER), failure_status=2)
+@command(arguments=Arguments("TEXT", literal_max=ANY_NUMBER), failure_status=FAILURE_STATUS)
 def find(
     args: tuple[str, ...],
     client: Client = READER,
@@ -27,9 +28,11 @@ def find(
 
     TEXT can be part of a name, an address, a port, a URL, a DNS name, an ID, a tag, metadata such
     as team=shop, the output of a failing check, or part of a key. Results match all words in TEXT.
+    A DNS name with another datacenter is also searched for in that datacenter.
 
     If no server is reachable, keys, sessions and ACL objects are not searched. The exit code is 1
-    if nothing was found, and 2 if the agent could not be queried.
+    if nothing was found, and 2 if the agent, or the datacenter of such a name, could not be
+    queried.
     """
     text = " ".join(args).strip()
     if not text:
@@ -39,11 +42,19 @@ def find(
         response: Json = client.get(
             "/v1/agent/find", [("text", text), ("limit", limit), ("in", scopes)]
         )
+    no_match_status = NO_MATCH_STATUS
+    if datacenter := response.get("Elsewhere"):
+        query = [("text", text), ("limit", limit), ("in", "catalog"), ("dc", datacenter)]
+        try:
+            _add_remote(response, client.get("/v1/agent/find", query), datacenter)
+        except ApiError as error:
+            missing = response["Missing"], f"datacenter {datacenter}: {error}"
+            response["Missing"], no_match_status = "; ".join(filter(None, missing)), FAILURE_STATUS
     found = [result for result in response["Found"] if result["Kind"] != _ACTION]
     actions = [result for result in response["Found"] if result["Kind"] == _ACTION]
     if as_json:
         print_json(response)
-        return 0 if found or actions else NO_MATCH_STATUS
+        return 0 if found or actions else no_match_status
     if found:
         print_table(_HEADER, [_row(result) for result in found])
     for result in actions:
@@ -55,9 +66,28 @@ def find(
     if response["Missing"]:
         echo(f"Not searched: {response['Missing']}", err=True)
     if not (found or actions):
-        echo(f"No matches for {text!r}", err=True)
-        return NO_MATCH_STATUS
+        if no_match_status == NO_MATCH_STATUS:
+            echo(f"No matches for {text!r}", err=True)
+        return no_match_status
     return 0
+
+
+def _add_remote(response: Json, remote: Json, datacenter: str) -> None:
+    """Put the results from a DNS name's datacenter first in `response`.
+
+    Its actions are omitted, because they would be applied to the local node of the same name.
+    """
+    response["Found"][:0] = [
+        {
+            **one,
+            "Datacenter": datacenter,
+            "Why": f"in {datacenter}, {one['Why']}".removesuffix(", "),
+        }
+        for one in remote["Found"]
+        if one["Kind"] != _ACTION
+    ]
+    for kind, total in remote["Totals"].items():
+        response["Totals"][kind] = response["Totals"].get(kind, 0) + total
 
 
 def _command(action: dict[str, str]) -> str:

@@ -1,5 +1,7 @@
 from urllib.parse import parse_qs, urlsplit
 
+import pytest
+
 from cli.tables import FORMATS
 from tests.cli.conftest import Run, StubApi
 
@@ -46,3 +48,25 @@ def test_empty_search_text_is_rejected(run: Run) -> None:
 def test_suggested_action_counts_as_a_match_in_every_format(run: Run, api: StubApi) -> None:
     api.answer(PATH, {"Found": [ACTION], "Totals": {}, "Missing": ""})
     assert [run("find", f"-format={one}", "maintenance web").status for one in FORMATS] == [0, 0]
+
+
+def test_name_in_another_datacenter_is_searched_there_without_its_actions(run, api) -> None:
+    key = {**EMPTY, "Kind": "key", "Name": "upstream"}
+    api.answer(PATH, {"Found": [key], "Totals": {"key": 1}, "Missing": "", "Elsewhere": "dc2"})
+    api.then(PATH, {"Found": [WEB, ACTION], "Totals": {"instance": 2}, "Missing": ""})
+    result = run("find", "web.service.dc2.consul")
+    _, remote, local = result.out.splitlines()
+    assert remote.endswith("in dc2, port 8044")
+    assert local.split()[:2] == ["key", "upstream"]
+    assert (result.status, result.err) == (0, "and 1 more of kind instance\n")
+    assert [parse_qs(urlsplit(path).query).get("dc") for path in api.paths()] == [None, ["dc2"]]
+
+
+@pytest.mark.parametrize(("found", "status"), [([WEB], 0), ([], 2)])
+def test_unreachable_datacenter_is_reported_beside_the_local_matches(run, api, found, status):
+    api.answer(PATH, {"Found": found, "Totals": {}, "Missing": "", "Elsewhere": "dc2"})
+    api.then(PATH, "No path to datacenter", status=500)
+    result = run("find", "web.service.dc2.consul")
+    assert (result.status, "web-1" in result.out) == (status, bool(found))
+    assert result.err.startswith("Not searched: datacenter dc2: ")
+    assert "No path to datacenter" in result.err

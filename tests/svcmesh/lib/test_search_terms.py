@@ -24,6 +24,12 @@ DOMAINS = ("svcmesh.", "consul.")
         ("web.service.consul", ["web"]),
         ("canary.web.service.dc1.svcmesh.", ["canary", "web"]),
         ("_web._tcp.service.consul", ["web"]),
+        ("_web._udp.service.consul", ["udp", "web"]),
+        ("web.service.admin.port.consul", ["web", "admin"]),
+        ("web.connect.consul", ["web"]),
+        ("_geo.db._tcp.query.consul", ["geo.db"]),
+        ("0a000005.addr.dc1.consul", ["10.0.0.5"]),
+        (".service.consul", [".service.consul"]),
         ("app-a1.node.dc1.consul", ["app-a1"]),
         ("service.consul", ["service.consul"]),
         ("config/web:8080", ["config/web", "8080"]),
@@ -32,6 +38,21 @@ DOMAINS = ("svcmesh.", "consul.")
 )
 def test_urls_and_dns_names_are_split_into_terms(text: str, words: list[str]) -> None:
     assert [word.text for word in parse_search_query(text, DOMAINS).words] == words
+
+
+@pytest.mark.parametrize(
+    ("text", "words", "elsewhere"),
+    [
+        ("api.service.dc2.consul", ["api.service.dc2.consul"], "dc2"),
+        ("http://remote.query.dc2.dc.consul:80/", ["remote.query.dc2.dc.consul", "80"], "dc2"),
+        ("n1.node.DC2.consul", ["n1.node.dc2.consul"], "dc2"),
+        ("api.service.dc1.consul", ["api"], ""),
+        ("api.service.consul", ["api"], ""),
+    ],
+)
+def test_name_in_another_datacenter_stays_plain_text(text, words, elsewhere) -> None:
+    query = parse_search_query(text, DOMAINS, "DC1")
+    assert ([word.text for word in query.words], query.elsewhere) == (words, elsewhere)
 
 
 def test_addresses_and_address_prefixes_are_recognized() -> None:
