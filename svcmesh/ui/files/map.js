@@ -55,6 +55,7 @@ export function clusterMap(context, overview, matches = null) {
     { "aria-label": "Map of the cluster" },
     h(
       "div.hosts",
+      { class: error && "old" },
       h(
         "div.title",
         h("h2", dc, " ", hosts && h("span.about", count(hosts.length, "host"))),
@@ -63,7 +64,7 @@ export function clusterMap(context, overview, matches = null) {
       h(
         "div.groups",
         {
-          class: [size, matches && "filtered", error && "stale"].filter(Boolean).join(" "),
+          class: [size, matches && "filtered"].filter(Boolean).join(" "),
           onpointerover: point,
           onpointerleave: point,
           onfocusin: point,

@@ -1,13 +1,14 @@
-// Keeps the problem list stable. A resolved problem stays below the open ones for a minute, and nothing
-// moves while the pointer is over the list, so that clicks hit their target.
+// Keeps the problem list stable. A subject that the agent no longer lists stays below the others for a
+// minute, and nothing moves while the pointer is over the list, so that clicks hit their target.
+//
+// A problem also leaves the list if its service is removed, or if clients give up, so it is never "resolved".
 
 const OVER_MS = 60000;
 /** A longer gap between renders means that the user left the page. */
 const AWAY_MS = 15000;
 
-/** Return what stays the same while a problem lasts. Several problems can share this identity. */
-const identityOf = ({ Subject: subject, Name: name, Text: text }) =>
-  `${subject}/${name}/${["service", "node", "zone"].includes(subject) ? "" : text.replace(/\d+/g, "")}`;
+/** Return what stays the same while a problem lasts, unlike its text. Several problems can share it. */
+export const identityOf = ({ Subject: subject, Name: name }) => `${subject}/${name}`.toLowerCase();
 
 /** Create the state for one list. Its elements must set `css: height(key)`. */
 export function steady() {
@@ -28,14 +29,14 @@ export function steady() {
     const isKnown = new Set(kept.map((one) => one.key));
     if (held) return [...kept, ...[...wanted.values()].filter((one) => !isKnown.has(one.key))];
     if (!wanted.size) return [];
-    const resolved = kept.filter((one) => one.isOver).map((one) => ({ ...one, Repeats: false, Under: null }));
-    return [...wanted.values(), ...resolved];
+    const former = kept.filter((one) => one.isOver).map((one) => ({ ...one, Repeats: false, Under: null }));
+    return [...wanted.values(), ...former];
   }
 
   return {
     /**
      * Return the problems to show. `scope` identifies the list. `isAll` says whether `given` is
-     * complete; if it is not, a missing problem cannot be assumed to be resolved.
+     * complete; if it is not, a missing problem may still exist.
      */
     problems(given, scope, draw, isAll) {
       redraw = draw;
