@@ -37,9 +37,13 @@ const links = (one) => [
   ...[...(one.Policies ?? []), ...(one.Roles ?? [])].map((each) => each.Name),
   ...(one.AuthMethod ? [`via ${one.AuthMethod}`] : []),
 ];
+/** Name a templated policy with its variable, such as `builtin/service=web`. */
+export const templateOf = ({ TemplateName: name, TemplateVariables: variables }) =>
+  variables ? `${name}=${variables.name}` : name;
 const identities = (one) => [
   ...(one.ServiceIdentities ?? []).map((each) => `service ${each.ServiceName}`),
   ...(one.NodeIdentities ?? []).map((each) => `node ${each.NodeName}`),
+  ...(one.TemplatedPolicies ?? []).map(templateOf),
 ];
 const choose = chooser(ORDERS, (one) =>
   [nameOf(one), one.AccessorID, one.Description, ...links(one), ...identities(one)].join(" "),

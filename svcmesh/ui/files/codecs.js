@@ -1,0 +1,48 @@
+// Codecs between a record's values and the text of its inputs.
+//
+// `read(value)` returns the text, and `write(text)` the value. `write` must also accept unfinished text,
+// because a draft is stored after every key. The optional `check(value, title)` throws before it is saved.
+
+import { isEmpty } from "./fields.js";
+
+export const TEXT = { read: (value) => value ?? "", write: (text) => text.trim() };
+/** For text in which leading and trailing spaces are valid. */
+export const VERBATIM = { ...TEXT, write: (text) => text };
+export const CHECKBOX = { read: Boolean, write: (isChecked) => isChecked };
+export const NUMBER = { read: (value) => value || "", write: Number };
+
+/** A codec for a list in one input, separated by spaces or commas. `read` and `write` convert an item. */
+export const words = (read = (one) => one, write = (word) => word) => ({
+  read: (list) => (list ?? []).map(read).join(" "),
+  write: (text) =>
+    text
+      .split(/[\s,]+/)
+      .filter(Boolean)
+      .map(write),
+});
+
+const isDuration = (text) => /^(0|((\d+(\.\d*)?|\.\d+)([nuµm]?s|[mhd]))+)$/.test(text);
+
+/** A duration, which may have days, although the API has no unit for them. An empty one is omitted. */
+export const DURATION = {
+  ...TEXT,
+  write(typed) {
+    const text = typed.replaceAll(" ", "");
+    if (!text) return null;
+    return isDuration(text) ? text.replace(/([\d.]+)d/g, (_, days) => `${days * 24}h`) : typed;
+  },
+  check(value, title) {
+    if (!value || isDuration(value)) return;
+    throw new Error(`${title}: "${value}" is invalid. Expected a number and a unit, such as 30m, 2h or 1d.`);
+  },
+};
+
+/** Return whether `value` survives being shown in an input and written back. An input has one line. */
+export function roundTrips({ read, write }, value) {
+  const text = read(value);
+  return !/[\r\n]/.test(text) && contentOf(write(text)) === contentOf(value);
+}
+
+/** Encode a value without its empty fields, and without the IDs that follow from a template's name. */
+const contentOf = (value) =>
+  JSON.stringify(value, (name, each) => (isEmpty(each) || name === "TemplateID" ? undefined : each));
