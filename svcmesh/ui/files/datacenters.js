@@ -127,9 +127,9 @@ export function view(context, { datacenters, services, versions, overviews, over
   const differing = all.filter((one) => one.isDifferent);
   const isAll = Boolean(query.all) || !differing.length;
   const found = choose(isAll ? all : differing, query);
-  const lostSince = (name) => {
+  const declaredFailed = (name) => {
     const began = overview?.Problems.find((one) => one.Subject === "datacenter" && one.Name === name)?.Since;
-    return began && [" since ", at(began)];
+    return began && [", declared failed at ", at(began)];
   };
   const chip = (text, value) =>
     h(
@@ -156,7 +156,7 @@ export function view(context, { datacenters, services, versions, overviews, over
           " ",
           sign(one),
           one.Lost
-            ? [" unreachable", lostSince(one.Name)]
+            ? [" unreachable", declaredFailed(one.Name)]
             : ` ${[serversOf(one), one.RttMs ? `${one.RttMs} ms away` : ""].filter(Boolean).join(", ")}`,
         ),
       ),

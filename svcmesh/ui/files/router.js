@@ -30,7 +30,11 @@ let go = () => {};
 
 /** Call `onMove` now and after every navigation. */
 export function follow(onMove) {
-  go = onMove;
+  go = () => {
+    // A dialog belongs to its page, and would otherwise act on what the user no longer sees.
+    for (const dialog of document.querySelectorAll("dialog[open]")) dialog.close();
+    onMove();
+  };
   addEventListener("popstate", () => go());
   document.addEventListener("click", (event) => {
     const link = event.target.closest?.("a[href]");
