@@ -51,13 +51,12 @@ def test_warning_of_a_service_does_not_replace_its_outage(agent, page):
     page.wait_for("pay has a definition that cannot work", "pay: its only instance is down")
     agent.http("/v1/agent/check/pass/service:pay", method="PUT")
     wait_until(lambda: "is down" not in page.text(".problems"), what=page.text)
-    assert "resolved" not in page.text(".problems")
+    assert "no longer listed" not in page.text(".problems")
 
 
-def test_problem_whose_numbers_change_is_not_shown_as_resolved(page):
-    lists = [
-        [{"Subject": "agent", "Name": "n1", "Text": f"only {size} MB are free"}] for size in (9, 8)
-    ]
+def test_reworded_problem_is_not_shown_as_a_former_one(page):
+    texts = "has no leader", "is unreachable from this agent"
+    lists = [[{"Subject": "store", "Name": "", "Text": text}] for text in texts]
     code = f"""const list = module.steady();
         return {json.dumps(lists)}.map((all) => list.problems(all, "dc1", null, true).length);"""
     assert with_module(page, "steady", code) == [1, 1]

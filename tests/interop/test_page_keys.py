@@ -216,3 +216,16 @@ def test_export_says_if_acls_have_omitted_keys(agent, open_tab, hidden, is_compl
     wait_until(lambda: page.run("Boolean(window.file)"), what="the file is ready")
     assert len(json.loads(page.run("file.text()"))) == (2 if is_complete else 1)
     assert ("omits keys that your token cannot read" in page.text("body")) != is_complete
+
+
+def test_save_whose_response_was_lost_is_no_conflict(edit, proxy):
+    editor = edit(b"one", via=proxy)
+    proxy.loses_writes = True
+    editor.page.type("!")
+    editor.page.click("Save")
+    editor.page.wait_for("4 bytes")
+    wait_until(lambda: "Not saved" not in editor.page.text(), what=editor.page.text)
+    assert CONFLICT not in editor.page.text()
+    proxy.loses_writes = False
+    editor.page.type("?")
+    assert editor.save() == b"one!?"

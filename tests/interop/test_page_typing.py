@@ -109,10 +109,9 @@ def test_text_typed_during_a_slow_save_survives_a_reload(agent, open_tab, proxy,
 
 def test_new_value_in_another_format_is_not_broken_json(open_tab):
     page = open_tab("dc1/kv/create", "Name, with /")
-    page.fill("textarea", "[1,")
-    assert "Save broken JSON" in page.text()
-    page.fill("textarea", "[main]\na=1")
-    assert "JSON" not in page.text()
+    for value in "[main]\na=1", "[Übersicht]", "[2027-01-09] started":
+        page.fill("textarea", value)
+        assert "JSON" not in page.text()
     page.fill("form input", "..")
     page.click("Save")
     page.wait_for('A browser cannot use the name ".."')

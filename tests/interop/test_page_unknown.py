@@ -124,9 +124,9 @@ def test_each_page_notices_that_its_object_is_removed(agent, open_tab):
 
 def test_node_without_a_check_of_its_own_is_not_called_passing(agent, open_tab):
     agent.put("catalog/register", Node="bare", Address="192.0.2.7")
-    page = open_tab("dc1/nodes/bare", "No agent or check tests the node itself")
+    page = open_tab("dc1/nodes/bare", "has no agent and no health check")
     agent.put("catalog/register", Node="bare", Address="192.0.2.7", Check=PING)
-    page.wait_for("The node's checks pass")
+    page.wait_for("Its checks pass")
 
 
 def test_old_data_gets_no_verdict(agent, open_tab, proxy):
@@ -240,7 +240,7 @@ def test_result_of_a_permission_test_outlasts_blocking_queries_that_time_out(ope
 
 def test_failing_check_and_its_instance_are_named(agent, open_tab):
     register(agent, "h1", "cart", id_="cart-1", status="critical", output="exit status 1")
-    named = "cart-1 on h1: exit status 1 · check “Queue depth”"
+    named = "cart-1 on h1, check “Queue depth”: exit status 1"
     page = open_tab("", named)
     visit(page, "dc1/services/cart", named)
     visit(page, "dc1/nodes", "Diagnose")
@@ -249,7 +249,7 @@ def test_failing_check_and_its_instance_are_named(agent, open_tab):
     page.click("Close")
     register(agent, "h2", "cart", id_="cart-2", status="critical", output="exit status 2")
     text = visit(page, "dc1/now", "2 instances, such as cart-")
-    assert re.search(r"such as cart-(.) on h\1: exit status \1 · check “Queue depth”", text)
+    assert re.search(r"such as cart-(.) on h\1, check “Queue depth”: exit status \1", text)
 
 
 def test_instances_that_fail_together_are_listed_with_their_own_outputs(agent, open_tab):

@@ -25,7 +25,7 @@ def test_failed_zone_is_named_first_and_pushes_nothing_out(tmp_path):
         page = browser.open(f"http://{address}/ui/")
         page.resize(1280)
         publish(host, check_of(host, "critical", "500"))
-        page.wait_for("checkout: 1 of 4 instances is down", "checkout-2: 500", "10 hosts")
+        page.wait_for("checkout: 1 of 4 instances is down", "check “HTTP”: 500", "10 hosts")
         fleet.fail_zone(ZONES[1])
         page.wait_for("10 nodes failed", "checkout on checkout-2 passing → critical", "10 of 10")
         wait_until(lambda: re.fullmatch(HEADLINE, page.text("h1")), what=page.text)
@@ -33,8 +33,8 @@ def test_failed_zone_is_named_first_and_pushes_nothing_out(tmp_path):
         assert re.match(HEADLINE, subprocess.run(doctor, capture_output=True, text=True).stdout)
 
         publish(host, check_of(host, "passing"))
-        page.wait_for("checkout: resolved")
-        assert "resolved" in page.text(".problems > li:last-child h2")
+        page.wait_for("checkout: no longer listed")
+        assert "no longer listed" in page.text(".problems > li:last-child h2")
 
         page.go(f"http://{address}/ui/dc1/services/{service_of(host)}")
         page.wait_for("last hour")
