@@ -208,3 +208,15 @@ def test_query_name_of_only_spaces_is_rejected_by_name(open_tab):
     page.wait_for("No instances found.")  # A management token can read all of them.
     page.click("Save")
     page.wait_for("Name: a value is required")
+
+
+def test_policy_with_a_misspelled_rule_is_saved_with_a_warning(open_tab):
+    warning = "Rules for kye_prefix have no effect"
+    page = open_tab("dc1/acls/policies/create", "Rules")
+    enter(page, "Name", "misspelled")
+    page.fill("textarea", 'kye_prefix "" { policy = "read" }')
+    page.click("Save")
+    page.wait_for("Delete", warning)
+    page.fill("textarea", 'key_prefix "" { policy = "read" }')
+    save(page)
+    assert warning not in page.text()

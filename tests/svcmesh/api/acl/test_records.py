@@ -206,3 +206,17 @@ async def test_write_with_cas_does_not_revive_a_deleted_auth_method(leader):
     await leader.call("DELETE", "auth-method/people")
     assert (await leader.call("PUT", f"auth-method/people?cas={index}", METHOD)).status == 409
     assert await leader.get("auth-methods") == []
+
+
+@pytest.mark.parametrize(
+    ("rules", "note"),
+    [
+        ('key_prefix "" { policy = "read" }', None),
+        ('kye_prefix "" { policy = "read" }', "Rules for kye_prefix have no effect"),
+        ('{"a\\r\\nü": 1}', "Rules for a%0D%0A%C3%BC have no effect"),
+        (f"{'x' * 999} = 1", f"Rules for {'x' * 64} have no effect"),
+    ],
+)
+async def test_policy_with_an_unknown_resource_is_saved_with_a_note(leader, rules, note):
+    response = await leader.call("PUT", "policy", {"Name": "a", "Rules": rules})
+    assert (response.json["Rules"], response.headers.get("X-Svcmesh-Note")) == (rules, note)
