@@ -68,6 +68,55 @@ def test_agent_that_restarts_without_peers_returns_errors_until_force_leave(clus
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("when", ["before the failure", "after the failure", "after a restart"])
+@pytest.mark.parametrize(("other", "flag"), [("s1", ""), ("s1", "?prune"), ("c2", "")])
+def test_force_leave_of_the_last_peer_lasts_until_another_appears(cluster, other, flag, when):
+    cluster.start(f"{other} c1")
+    c1, peer = cluster["c1"], cluster[other]
+    c1.settings["retry_join"] = [peer.ip]
+    peer.register("db", 80, Check=None)
+    cluster.advance(5)
+    peer.power_off()
+    if when == "after a restart":
+        c1.restart()
+    cluster.advance(0 if when == "before the failure" else 30)
+    c1.put(f"agent/force-leave/{other}{flag}")
+    cluster.advance(30)
+    for stop in c1.stop, c1.kill:
+        stop()
+        c1.start()
+        cluster.advance(25)
+        assert (c1.get("catalog/services"), c1.dns("db.service")) == ({}, NXDOMAIN)
+
+    peer.start()
+    cluster.wait_until(lambda: c1.dns("db.service").values == [80])
+    cluster.advance(3)
+    peer.leave()
+    cluster.advance(3)
+    c1.restart()
+    cluster.advance(25)
+    assert c1.dns("db.service") == SERVFAIL
+
+
+@pytest.mark.slow
+def test_last_agent_of_a_planned_shutdown_still_expects_the_others(cluster):
+    c1, c2, c3 = cluster.start("c1 c2 c3")
+    c1.settings["retry_join"] = [c2.ip]
+    c2.register("db", 80, Check=None)
+    c3.power_off()
+    cluster.advance(30)
+    c1.put("agent/force-leave/c3")
+    for node in c2, c1:
+        cluster.advance(3)
+        node.stop()
+    cluster.isolate(c1)
+    c2.start()
+    c1.start()
+    cluster.advance(25)
+    assert c1.dns("db.service") == SERVFAIL
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("repair", ["heal", "force-leave"])
 def test_doctor_names_the_clients_that_a_sole_server_cannot_reach(cluster, restarts, repair):
