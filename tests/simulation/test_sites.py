@@ -16,6 +16,9 @@ SCHEDULES = {
         f"sites 1 {DISTANCES}; fail link 2; wait 22; fail uplink; wait 6; restart"
     ),
     "server fails while names are idle": f"sites 1 {DISTANCES}; idle 100; fail servers; wait 14",
+    "three servers fail while names are idle": (
+        f"sites 3 {DISTANCES}; idle 100; fail servers; wait 20"
+    ),
     "idle query has a last result from an earlier outage": (
         f"sites 1 {DISTANCES}; fail link 2; wait 15; repair link; idle 100; fail link 1; wait 8"
     ),

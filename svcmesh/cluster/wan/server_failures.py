@@ -7,7 +7,7 @@ If all servers are unresponsive, requests are retried until each server has been
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from svcmesh.cluster.wan.errors import UnreachableError
+from svcmesh.cluster.wan.errors import LocalServersError, UnreachableError
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.net.rpc import Address
 
@@ -65,13 +65,14 @@ class ServerFailures:
         Raises:
             UnreachableError: There are no targets, or each has been unresponsive for at least
                 `HOLD_S` and last failed within `FAIL_FAST_S`.
+            LocalServersError: The same, and the targets are local servers.
         """
         if targets and not self._lost:
             return targets
         lost = self.among(targets, now)
         is_known = all(now - loss.seen_at < FAIL_FAST_S for loss in lost.values())
         if len(lost) == len(targets) and is_known and not self.may_return(targets, now=now):
-            raise UnreachableError
+            raise LocalServersError if targets and not targets[0].datacenter else UnreachableError
         return sorted(targets, key=lambda to: to in lost)
 
     def may_return(self, targets: Sequence[ServerAddress], *, now: float) -> bool:

@@ -9,10 +9,9 @@ server with an instance of every service.
 import signal
 from functools import partial
 from itertools import combinations
-from math import inf
 from random import Random
 
-from tests.simulation.failover.expectations import RETURN_S, Contact
+from tests.simulation.failover.expectations import Contact
 from tests.simulation.failover.lookups import TimedLookups
 from tests.simulation.failover.schedules import run_steps
 from tests.simulation.failover.site_expectations import IN_USE_AFTER_S, Expectation
@@ -68,12 +67,6 @@ class SiteSteps:
         self._expectations = {}
         """One for each agent and name, until that agent stops and so forgets its last results."""
         self._changed_at = self._used_since = 0.0
-        self._second_choice_until = -inf
-        """Until when a policy may use its second choice, because it was idle as the servers failed.
-
-        See "A routing policy moves to its next datacenter, although the first is up" in
-        docs/reference/known-issues.md#faults-that-end-by-themselves
-        """
 
     def sites(self, server_count, *round_trips_s):
         """Start dc1 with this many servers, and further sites on a line at these round trips."""
@@ -101,9 +94,6 @@ class SiteSteps:
 
     def fail(self, what, count=None):
         """Cut dc1's `uplink` or its `link` to the `count` nearest sites, or stop its `servers`."""
-        is_idle = self._cluster.now == self._used_since
-        if what == "servers" and is_idle and len(self._running_servers()) > 1:
-            self._second_choice_until = inf
         if self._cluster.now - self._used_since < IN_USE_AFTER_S:
             # An idle name has no watch yet, and may wait a second for each site that fails in turn:
             # docs/reference/routing.md#other-datacenters
@@ -118,7 +108,6 @@ class SiteSteps:
 
     def repair(self, what):
         if what == "servers":
-            self._second_choice_until = min(self._second_choice_until, self._cluster.now + RETURN_S)
             for server in self._cluster.servers():
                 self._start(server)
         self._cut.pop(what, None)
@@ -212,8 +201,6 @@ class SiteSteps:
             return
         sent_at = self._cluster.now - took_s
         allowed = allowed_when_sent | expected.datacenters(self._cluster.now)
-        if sent_at < self._second_choice_until and name.endswith(".service"):
-            allowed.add([*self._contacts][1])
         if len(answer) == 1 and answer <= allowed:
             expected.note_answer(answer)
         else:
