@@ -78,3 +78,19 @@ def test_denied_permissions_include_lookups_but_not_probes(cluster):
     rules = str([token["Rules"] for token in t1.get("acl/denied")["Tokens"]])
     assert "web" in rules
     assert "probe" not in rules
+
+
+@pytest.mark.parametrize("is_second_watched", [False, True])
+def test_loss_of_the_local_servers_moves_no_traffic(cluster, is_second_watched):
+    *servers, c1, _, t1, u1 = cluster.start("s1 s2 s3 c1 c2 t1 u1")
+    t1.register("web", 80)
+    u1.register("web", 83)
+    c1.put("routing/web", {"Failover": ["web.service.dc2", "web.service.dc3"]})
+    cluster.wait_until(lambda: c1.dns("web.service") == REMOTE and c1.dns("web.service.dc3").values)
+    for _ in cluster.during(130, every_s=10):
+        if is_second_watched:
+            c1.dns("web.service.dc3")
+    for server in servers:
+        server.power_off()
+    answers = [c1.dns("web.service") for _ in cluster.during(30, every_s=0.5)]
+    assert answers == [REMOTE] * len(answers)

@@ -20,6 +20,9 @@ class NoOtherDatacenters:
     def previous(self, _: RemoteName) -> None:
         return None
 
+    def lacks_local_servers(self) -> bool:
+        return False
+
     def is_lost(self, _: str) -> bool:
         return False
 
