@@ -92,6 +92,10 @@ class NameClaims:
         claims = [one for one in self.by_name.get(name, []) if one not in self.yielded]
         return claims[0] if claims else (), claims[1:]
 
+    def holder(self, name: str) -> Lineage:
+        """Return the cluster that has `name`, or an empty lineage."""
+        return self._split(name)[0]
+
     def has_rivals(self, name: str) -> bool:
         return bool(self._split(name)[1])
 

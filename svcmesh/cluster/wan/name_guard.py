@@ -33,6 +33,7 @@ from svcmesh.cluster.wan.name_claims import (
     servers_of,
     without_rivals,
 )
+from svcmesh.cluster.wan.rebuilds import FormerClusters
 from svcmesh.cluster.wan.refusal_notices import Claimant
 from svcmesh.cluster.wan.topology import DcServer, by_datacenter, with_several_clusters
 from svcmesh.config import AgentConfig
@@ -79,6 +80,7 @@ class NameGuard:
         """The clusters outside the member list that are rivals if their name's holder responds."""
         self._kept_out: set[str] = set()
         """The names for which `admit_member` has rejected a rival during the current outage."""
+        self._former = FormerClusters()
         self._has_reconnected = False
         self.listed: dict[str, list[DcServer]] = {}
         """The servers in the WAN pool at the last update, by datacenter."""
@@ -96,6 +98,7 @@ class NameGuard:
             self._yield_failed_clusters()
         self._restore_peers()
         if left is not None and not self._unlisted(name := left.tags.get("dc", "")):
+            self._former.note_left(name, lineage_of(left), self.listed.get(name, ()))
             self._claims.release(name, lineage_of(left), self.listed.get(name, ()))
         accepted = {_wan_name(one) for name in self.listed for one in self._resolve(name)}
         self.excluded = set(map(_wan_name, servers)) - accepted
@@ -142,13 +145,22 @@ class NameGuard:
             own = lineage_of(self._wan.gossip.local)
             related = _without_new_servers(without_rivals(own, servers)) if own else servers
             return [*related, *filter(self.is_in_lan, servers)]
+        former = self._claims.holder(name)
         related = self._claims.resolve(
             name,
             servers,
             is_complete=self._has_reconnected,
             has_unlisted=bool(self._unlisted(name)),
         )
+        if are_unrelated(former, self._claims.holder(name)):
+            self._former.note_replaced(name, former, now=asyncio.get_running_loop().time())
         return _without_new_servers(related)
+
+    def known_cluster(self, name: str) -> str:
+        """Return the ID of the cluster whose client agents are expected in a datacenter, or ""."""
+        now = asyncio.get_running_loop().time()
+        former = self._former.expected(name, self.listed.get(name, ()), now=now)
+        return next(iter(former or self._claims.holder(name)), "")
 
     def is_in_lan(self, server: DcServer) -> bool:
         return any(member.tags.get("id") == server.node_id for member in self._lan.servers)

@@ -58,6 +58,7 @@ def test_restricted_rpc_cannot_be_offered_to_other_datacenters() -> None:
                 request.handled_by(Mock()),
                 is_current=lambda: True,
                 is_retired=lambda: False,
+                awaits_clients=lambda _: False,
             )
 
 
