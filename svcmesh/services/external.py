@@ -130,7 +130,7 @@ def _with_service(check: CheckRecord, node: NodeDraft, name: str) -> CheckRecord
 def require_external_node(name: str, view: CatalogView) -> None:
     """Raise `RegistrationError` if the named node has an agent."""
     node = view.node(name)
-    if node is not None and node.has_failed:
+    if node is not None and node.is_declared_failed:
         raise failed_agent_error(node.name)
     if node is not None and node.is_own:
         raise RegistrationError(

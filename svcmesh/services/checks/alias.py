@@ -17,9 +17,8 @@ from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import CheckRecord, HealthStatus
 from svcmesh.catalog.view.topics import node_checks_topic, node_topic
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.services.checks import disallowed
 from svcmesh.services.checks.runner import CheckRunner
-from svcmesh.services.checks.table import CheckTable
+from svcmesh.services.checks.table import CheckTable, is_inconclusive
 from svcmesh.services.definitions.checks import Alias, CheckDefinition
 from svcmesh.services.probes.kind import ProbeResult
 
@@ -27,8 +26,8 @@ from svcmesh.services.probes.kind import ProbeResult
 def alias_result(checks: Iterable[CheckRecord]) -> ProbeResult:
     """Return an alias check's result: the worst status among the aliased `checks`."""
     status, output = HealthStatus.PASSING, "No checks found."
-    # Scripts that may not run come last, so that a real failure can still deregister the service.
-    for check in sorted(checks, key=lambda check: disallowed.is_reported_in(check.output)):
+    # Inconclusive failures come last, so that a real failure can still deregister the service.
+    for check in sorted(checks, key=lambda check: is_inconclusive(check.output)):
         if check.status == HealthStatus.PASSING:
             if status is HealthStatus.PASSING:
                 output = "All checks passing."

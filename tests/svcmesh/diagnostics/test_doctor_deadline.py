@@ -62,7 +62,7 @@ def examine(gossip):
 
         async def run():
             pool = SimpleNamespace(gossip=gossip, keys=None)
-            return await Doctor(pool, GossipConfig(), AgentFacts).examine()
+            return await Doctor(pool, GossipConfig(), AgentFacts, ()).examine()
 
         members = runner.run(run()).members
         return {one.diagnosis.name: one for one in members}, runner.get_loop().time() - began_at
