@@ -7,6 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from svcmesh.catalog.records import NodeRecord
+from svcmesh.diagnostics.failure_cause import PRESUMED_FAILURE
 from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject
 
 SEPARATE_MAX: Final = 5
@@ -98,6 +99,7 @@ def _merged(failed: Sequence[Problem]) -> Problem:
     latest = sorted(failed, key=lambda problem: (-(problem.since_utc or 0.0), problem.name))
     causes = tuple(cause for problem in latest[:NAMED_MAX] for cause in problem.causes[:1])
     is_degraded = any(problem.severity is Severity.DEGRADED for problem in failed)
+    is_cut_off = any(problem.advice == PRESUMED_FAILURE.advice for problem in failed)
     return Problem(
         Severity.DEGRADED if is_degraded else Severity.WARNING,
         Subject.NODE,
@@ -108,7 +110,7 @@ def _merged(failed: Sequence[Problem]) -> Problem:
         causes=causes,
         more_causes=len(failed) - len(causes),
         services=tuple(sorted({name for problem in failed for name in problem.services})),
-        advice=ADVICE,
+        advice=PRESUMED_FAILURE.advice if is_cut_off else ADVICE,
         instance_count=sum(problem.instance_count for problem in failed),
         is_failed_member=all(problem.is_failed_member for problem in failed),
     )

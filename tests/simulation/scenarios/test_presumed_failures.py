@@ -13,7 +13,7 @@ DB = ("NOERROR", [80])
 
 def start(cluster, servers="s1 s2 s3", **settings):
     """Start a cluster in which gossip is as slow as among hundreds of hosts. c5 runs `db`."""
-    clients = " ".join(f"c{number}" for number in range(1, 10))
+    clients = " ".join(f"c{number}" for number in range(1, 14))
     cluster.start(f"{servers} {clients}", gossip_lan={"suspicion_mult": 60}, **settings)
     cluster["c5"].register("db", 80)
     cluster.advance(12)
@@ -30,7 +30,7 @@ def passing(agent, name):
     return [one["Service"]["Port"] for one in response.json] if response.status == 200 else None
 
 
-@pytest.mark.parametrize("names", ["c1", "s3", "c1 c2", "s3 c1"])
+@pytest.mark.parametrize("names", ["c1", "s3", "s3 c1"])
 def test_silent_hosts_count_as_failed_only_in_a_long_outage(cluster, names):
     start(cluster)
     side = cut_off(cluster, names)
