@@ -21,6 +21,9 @@ ESTABLISHED_S = 90
 """The age from which a firewall is not mistaken for a partition."""
 NOTICE_S = 12
 """The time in which a small side notices its cut: failures.md#the-small-side-of-a-partition"""
+SHORT_OUTAGE_S, SMALL_SIDE_S = 20, 35
+"""Until the first, `?passing` on a small side keeps all live members. From the second on, it has
+only the hosts on that side."""
 NEIGHBOR_S = 10
 """From then on, the time in which a change reaches the other agents on that side."""
 
@@ -44,6 +47,8 @@ class PartitionSteps(FirewallSteps):
         """The expectations about dead hosts. Each ends with a fault of its own agent or host."""
         self._degraded_at = None
         """When an uplink began to fail, if that is the only fault."""
+        self._small_side_since = None
+        """When a small side was cut off, if nothing else has happened since."""
         self._firewall_changed_at = 0.0
 
     def degrade_uplink(self, loss, *rack):
@@ -65,6 +70,7 @@ class PartitionSteps(FirewallSteps):
         self.block("all", *rack)
         if is_sudden and 4 * len(rack) <= len(self._cluster.agents()):
             self._state.small_side = dict.fromkeys(rack, True)
+            self._small_side_since = now
         if began_at is None or now - began_at > GRADUAL_S_MAX:
             return
         for agent, host in permutations(self._cluster.agents(), 2):
@@ -154,6 +160,19 @@ class PartitionSteps(FirewallSteps):
     def wait(self, duration_s):
         super().wait(duration_s)
         self._check_expectations()
+        if self._small_side_since is not None:
+            for agent in self._state.small_side:
+                self._check_passing(agent, self._cluster.now - self._small_side_since)
+
+    def _check_passing(self, agent, cut_off_s):
+        response = agent.http("GET", "health/service/web?passing")
+        entries = response.json if response.status == 200 else []
+        found = {entry["Node"]["Node"] for entry in entries}
+        text = f"{agent} returns {sorted(found)} after {cut_off_s:.0f} s"
+        if cut_off_s < SHORT_OUTAGE_S and not found.issuperset(agent.members()):
+            self._state.report("short-outage-drops-no-member", text)
+        if cut_off_s >= SMALL_SIDE_S and found != {one.node_name for one in self._state.small_side}:
+            self._state.report("small-side-is-passing", text)
 
     def _check_expectations(self):
         now, answers = self._cluster.now, {}
@@ -171,7 +190,7 @@ class PartitionSteps(FirewallSteps):
         self._until_next_event += [Expectation(invariant, *pair, True, now) for pair in pairs]
 
     def _end_expectations(self):
-        self._until_next_event, self._degraded_at = [], None
+        self._until_next_event, self._degraded_at, self._small_side_since = [], None, None
 
     def _fault(self, *nodes, is_cut_off=False):
         super()._fault(*nodes, is_cut_off=is_cut_off)

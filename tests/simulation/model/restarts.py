@@ -5,7 +5,7 @@ from unittest.mock import patch
 from tests.simulation.cluster import GOSSIP
 from tests.simulation.kernel.network import Connections, network
 from tests.simulation.model import revocation
-from tests.simulation.model.recoveries import RecoverySteps
+from tests.simulation.model.newcomers import NewcomerSteps
 from tests.simulation.model.steps import COMMIT_SPREAD_S
 
 JOIN_DELAY_S = 2.5
@@ -13,7 +13,7 @@ FILLER_BYTES = 32 * 1024
 """A server compacts its log only if that has half the size of its last snapshot."""
 
 
-class RestartSteps(RecoverySteps):
+class RestartSteps(NewcomerSteps):
     def start_with_late_join(self, node):
         """Start an agent whose first gossip connections are lost, so that rumors arrive first."""
         if not node.is_stopped:

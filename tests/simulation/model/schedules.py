@@ -116,7 +116,7 @@ def random_schedule(seed):
     rounds = ROUNDS
     if is_uneven:
         partition = random_small_side if has_small_side else random_uneven_partition
-        steps += ["wait 12", *partition(rng, hosts)]
+        steps += ["wait 12", *partition(rng, hosts), "wait 8"]
         steps += [*(change(rng.choice(hosts)) for _ in range(4)), "check", "ask"]
         rounds = 0
     elif has_racks:
@@ -149,6 +149,8 @@ def random_schedule(seed):
     steps.insert(last_check + 1, "restart_after_abandoned_writes")
     if seed % OLD_STATE_EVERY == 0 and not is_uneven:
         steps += old_state_steps(Random(seed), hosts, has_acls=has_acls)
+    elif not has_acls:
+        steps.append("rebuild t1" if "d1" in hosts else f"scale_out {seed % 9}")
     return "; ".join(with_wan_delays(steps, rng))
 
 
