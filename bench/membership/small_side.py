@@ -3,8 +3,8 @@
 Each figure is the median time until every agent of the side has done the following for all of them:
 
     prefers   omits them if the name has an instance in reach. Only clients do that without SWIM
-    suspects  has a confirmed suspicion, or has declared them failed. A server waits for this
-    fails     has declared them failed. A name without an instance in reach waits for this
+    suspects  has a confirmed suspicion, or has declared them failed
+    fails     has declared them failed. Sessions and deregistrations wait for this
 
 Only gossip runs, without a catalog or DNS. `small_side_agents.py` measures restarts and changes.
 

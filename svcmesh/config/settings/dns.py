@@ -58,8 +58,8 @@ class DnsConfig:
             "elsewhere the last with an IP address and a port. In `?routed` without a policy, so "
             "do the last without a warning. gRPC and Envoy may close their idle connections to an "
             "omitted instance. This also lets a client that is cut off from most agents prefer the "
-            "instances that it reaches. "
-            "Not available in Consul.")
+            "instances that it reaches, and any such agent count the silent hosts as failed after "
+            "about half a minute. Not available in Consul.")
     enable_additional_node_meta_txt: bool = setting(
         "dns_config.enable_additional_node_meta_txt", BOOL, True, reloadable=True,
         doc="Add TXT records with node metadata to the additional section.")
