@@ -28,7 +28,7 @@ def agent_faults(cluster: Cluster) -> Rows:
     lookup = Lookup("An agent crashes", WEB, viewers, [failing, hanging, *viewers])
     rows |= observe(lookup, duration_s=20)
     cluster.restart(crashing)
-    lookup = Lookup("That agent starts again: its own answers", WEB, [crashing], clients)
+    lookup = Lookup("A crashed agent starts again, and is asked itself", WEB, [crashing], clients)
     rows |= observe(lookup, duration_s=15)
     cluster.settle()
 
@@ -48,7 +48,7 @@ def silent_host(cluster: Cluster) -> Rows:
         return observe(
             Lookup("A host loses power", WEB, others[:3], others),
             last,
-            Lookup("A host is cut off: its own answers", WEB, [host], [host]),
+            Lookup("A host is cut off, and its own agent is asked", WEB, [host], [host]),
             duration_s=110,
         )
 
@@ -69,20 +69,30 @@ def partition(cluster: Cluster) -> Rows:
         host.register("db")
     others[0].register("api")
     half = Lookup(
-        "A rack is cut off. Outside: a service with half its instances there", WEB, others, others
+        "A rack with half of a service is cut off, asked outside the rack", WEB, others, others
     )
     most = Lookup(
-        "Outside: a service with two of its three instances there", DB, others, others[:1]
+        "A rack with two of three instances is cut off, asked outside the rack",
+        DB,
+        others,
+        others[:1],
     )
-    near = Lookup("Inside the rack: a service with half its instances there", WEB, rack, rack)
+    near = Lookup(
+        "A rack with half of a service is cut off, asked inside the rack", WEB, rack, rack
+    )
     far = Lookup(
-        "Inside the rack: a service with no instance there", "api.service.consul", rack, []
+        "A rack with none of a service is cut off, asked inside the rack",
+        "api.service.consul",
+        rack,
+        [],
     )
     most.wait_for_instances(databases)
     far.wait_for_instances(others[:1])
     with cluster.cut_off(rack):
         rows = observe(half, most, near, far, duration_s=60)
-    healed = Lookup("The rack returns after a minute", WEB, cluster.clients, cluster.clients)
+    healed = Lookup(
+        "A rack returns after being cut off for a minute", WEB, cluster.clients, cluster.clients
+    )
     return rows | observe(healed, duration_s=40)
 
 
@@ -97,7 +107,9 @@ def lost_servers(cluster: Cluster) -> Rows:
     rows = observe(Lookup(title, WEB, others[:3], others), duration_s=30)
 
     last.kill()
-    rows |= observe(Lookup("The last server crashes too", WEB, others[:3], others), duration_s=30)
+    rows |= observe(
+        Lookup("All three servers have crashed", WEB, others[:3], others), duration_s=30
+    )
 
     for server in cluster.servers:
         cluster.restart(server)
@@ -128,15 +140,24 @@ def silent_datacenter(cluster: Cluster) -> Rows:
     viewers = cluster.clients[:3]
     lookups = [
         Lookup(
-            "A datacenter goes silent: a recently resolved name in it",
+            "A datacenter goes silent, and a recently resolved name in it is looked up",
             "db.service.dc2.consul",
             viewers,
             [],
         ),
-        Lookup("A prepared query that can fail over from it", "db.query.consul", viewers, [dc3]),
+        Lookup(
+            "A datacenter goes silent, and a prepared query can fail over",
+            "db.query.consul",
+            viewers,
+            [dc3],
+        ),
     ]
     if has_routing_policies(cluster):
-        lookups.append(Lookup("A routing policy that can fail over from it", DB, viewers, [dc3]))
+        lookups.append(
+            Lookup(
+                "A datacenter goes silent, and a routing policy can fail over", DB, viewers, [dc3]
+            )
+        )
     for lookup in lookups:
         lookup.wait_for_instances([dc2])
     with cluster.cut_off([dc2]):
