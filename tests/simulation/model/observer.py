@@ -18,7 +18,7 @@ STOPPED_DUPLICATE_S = 120
 """How long a firewall can hide that an agent with a duplicate name has stopped.
 
 See "`svcmesh doctor` reports a duplicate that has stopped" in
-known-issues.md#faults-that-end-by-themselves
+tests/transient-faults.md
 """
 WATCHERS_PER_AGENT = 3
 POLL_S_MAX = 5.0

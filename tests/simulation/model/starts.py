@@ -24,7 +24,7 @@ FAIL_PEER_S = 17
 """How long an agent that is cut off during its first sync needs to declare each peer failed.
 
 See "A starting agent fails lookups, even for its own services" in
-known-issues.md#faults-that-end-by-themselves
+tests/transient-faults.md
 """
 
 
