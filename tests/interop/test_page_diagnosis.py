@@ -134,6 +134,15 @@ def test_flapping_instance_is_flapping_on_every_page(cluster: Cluster, page: Pag
         cluster.n1.http(f"/v1/agent/check/{status}/service:mail", method="PUT")
     for place in ("services", "services/mail", "services/mail/instances/n1/mail", "nodes/n1"):
         visit(page, place, "Flapping", "mail")
+    cluster.n1.http("/v1/agent/check/fail/service:mail", method="PUT")
+    for place, state in (
+        ("services", "Outage"),
+        ("services/mail", "passing → critical, flapping with 7 changes"),
+        ("services/mail/instances/n1/mail", "Critical"),
+        ("nodes/n1", "Critical"),
+    ):
+        visit(page, place, state, "mail")
+        wait_until(lambda: "Flapping" not in page.text(), what=page.text)
 
 
 def test_lost_data_directory_of_another_agent_is_reported(cluster: Cluster, page: Page) -> None:

@@ -1,4 +1,4 @@
-"""The rules in examples/monitoring/alerts.yml, applied to a server's metrics about one host."""
+"""The rules in examples/monitoring/alerts.yml, applied to a server's metrics about problems."""
 
 import json
 import shutil
@@ -13,6 +13,7 @@ MINUTES = 20
 """Longer than the wait of every rule for a problem."""
 FAILING_CHECK = {"Name": "disk", "TTL": "1h", "Status": "critical"}
 NODE_PROBLEMS = '{alertname="SvcmeshProblems",severity="warning",subject="node"}'
+SERVICE_PROBLEMS = '{alertname="SvcmeshProblems",severity="warning",subject="service"}'
 MEMBER_FAILED = '{alertname="SvcmeshMemberFailed",severity="warning"}'
 
 pytestmark = [
@@ -83,6 +84,21 @@ def test_flapping_host_warns_although_each_failure_is_short(cluster):
             c1.start()
 
     assert_alerts(cluster, s1, [NODE_PROBLEMS], every_minute=toggle)
+
+
+@pytest.mark.parametrize("is_in_use", [False, True])
+@pytest.mark.parametrize(("failures", "expected"), [(2, []), (MINUTES, [SERVICE_PROBLEMS])])
+def test_flapping_service_warns_unless_it_settles(cluster, is_in_use, failures, expected):
+    (s1,) = cluster.start("s1")
+    s1.register("db", 5432)
+    verbs = iter(["fail", "pass"] * failures)
+
+    def toggle():
+        s1.put(f"agent/check/{next(verbs, 'pass')}/service:db")
+        if is_in_use:
+            s1.dns("db.service")
+
+    assert_alerts(cluster, s1, expected, every_minute=toggle)
 
 
 @pytest.mark.parametrize("is_stopped", [False, True])
