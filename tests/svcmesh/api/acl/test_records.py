@@ -174,6 +174,19 @@ async def test_deletion_with_cas_removes_only_that_version(leader, kind):
     assert repeated.status == (await leader.call("DELETE", path)).status
 
 
+@pytest.mark.parametrize("has_cas", [False, True])
+async def test_only_a_deletion_with_cas_needs_upgraded_servers(leader, has_cas):
+    role, write, versions = await leader.put("role", Name="a"), leader.agent.store.write, []
+
+    async def record(command):
+        versions.extend(feature.version for feature in command.features())
+        return await write(command)
+
+    leader.agent.store.write = record
+    await leader.call("DELETE", f"role/{role['ID']}" + has_cas * f"?cas={role['Hash']}")
+    assert (versions, await leader.get("roles")) == (has_cas * [10], [])
+
+
 async def test_deletion_with_cas_keeps_a_version_that_was_written_after_its_comparison(leader):
     role, write = await leader.put("role", Name="a"), leader.agent.store.write
 
