@@ -210,7 +210,8 @@ def test_instance_has_answered_unless_it_was_critical_from_the_start(steps, has_
     ("steps", "reported"),
     [
         ([JOINED, put(replace(WEB, create_index=7)), put(node("a", id="new"))], []),
-        ([put(UNRUN), put(replace(UNRUN, notes="new"))], []),
+        ([put(UNRUN), put(replace(UNRUN, notes="new"))], ["health >critical"]),
+        ([put(UNRUN), put(PASSING)], []),
         ([delete(WEB), put(WEB), put(FAILING), put(PASSING)], ["deregistered", "registered"]),
         ([put(PASSING), put(replace(PASSING, interval="1s"))], ["redefined"]),
         ([put(check("passing")), put(check("passing", timeout="1s"))], ["node redefined"]),
