@@ -32,6 +32,7 @@ def at(seconds, change, **fields):
         ([STARTING, at(90, UNRUN, began_utc=5, count=2, is_new=True)], [EXCUSED, LISTED]),
         ([STARTING, at(5, STARTING, text="refused")], [UNLISTED, LISTED]),
         ([at(0, STARTING, text="refused"), at(70, PASSED), at(80, STARTING)], [LISTED, LISTED]),
+        ([STARTING, at(30, STARTING, text="refused"), at(80, PASSED)], [LISTED, EXCUSED]),
         ([UNRUN], [LISTED]),
         ([UNRUN, at(5, PASSED)], [EXCUSED]),
         ([at(0, UNRUN, is_new=True), at(5, PASSED)], [LISTED]),
