@@ -62,6 +62,8 @@ class DcHealth(Struct, frozen=True, array_like=True):
     datacenter."""
     without_path: tuple[str, ...] = ()
     """The node names of the local servers that cannot reach it, if another one can."""
+    failed: tuple[str, ...] = ()
+    """The node names of the servers, if gossip lists all of them as failed."""
 
     @property
     def is_lost(self) -> bool:
@@ -225,6 +227,7 @@ class DcHealthTable:
             why,
             tuple(one.name for one in alive if one.is_too_old),
             is_leaderless,
+            failed=() if alive else tuple(one.name for one in servers),
         )
 
     async def _ping(self, server: DcServer) -> _PingResult:

@@ -3,9 +3,10 @@
 from collections.abc import Iterator, Sequence
 
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.cluster.lan.tags import wan_name
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
-from svcmesh.diagnostics.redaction import redact_nodes
+from svcmesh.diagnostics.redaction import format_names, redact_nodes
 
 
 def datacenter_problems(
@@ -38,6 +39,16 @@ def datacenter_problems(
             "Its KV store and services cannot be queried, and DNS may return its last instances. "
             "Check its servers, and ports 8300 and 8302 between the datacenters.",
             since_utc=datacenter.failed_utc,
-            causes=(Cause(datacenter.why or silent),),
+            causes=(Cause(datacenter.why or silent), *_failed_members(datacenter, result_filter)),
             is_predicate=True,
+        )
+
+
+def _failed_members(datacenter: DcHealth, result_filter: ResultFilter) -> Iterator[Cause]:
+    """Name the members that keep a datacenter listed, such as a server's former name."""
+    names = [wan_name(name, datacenter.name) for name in datacenter.failed]
+    if readable := [*filter(result_filter.node, names)]:
+        yield Cause(
+            f"failed in the WAN pool: {format_names(readable, count=len(names))}. If the "
+            "datacenter is gone for good, run `svcmesh force-leave -wan NAME` on a server for each"
         )

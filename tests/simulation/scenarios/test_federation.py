@@ -310,3 +310,16 @@ def test_force_leave_in_the_wan_pool_explains_a_short_name_and_a_live_server(clu
     assert "NODE.DATACENTER" in s1.http("PUT", "agent/force-leave/t1?wan=1").text
     response = s1.http("PUT", "agent/force-leave/t1.dc2?wan=1")
     assert (response.status, "no effect" in response.headers["x-svcmesh-note"]) == (200, True)
+
+
+@pytest.mark.slow
+def test_doctor_names_a_former_server_name_that_keeps_a_retired_datacenter_listed(cluster):
+    s1, c1, t1 = cluster.start("s1 c1 t1")
+    t1.kill()
+    t1.settings["node_name"] = "renamed"
+    t1.start()
+    cluster.wait_until(lambda: s1.members(wan=True) == ["renamed.dc2", "s1.dc1"], within_s=300)
+    t1.leave()
+    cluster.wait_until(lambda: "WAN pool: t1.dc2." in str(c1.get("agent/doctor")["Details"]))
+    s1.put("agent/force-leave/t1.dc2?wan")
+    cluster.wait_until(lambda: c1.dns("web.service.dc2") == NXDOMAIN)

@@ -187,7 +187,8 @@ def test_only_a_server_offers_its_view():
 
 
 def test_datacenter_whose_servers_have_failed_or_were_reaped_is_lost():
-    assert health_of([server("dc2", 1, is_alive=False)], Calls()) == DcHealth("dc2", 1, 0)
+    found = health_of([server("dc2", 1, is_alive=False)], Calls())
+    assert found == DcHealth("dc2", 1, 0, failed=("s1",))
     assert "s1.dc2" in health_of([], Calls(), unlisted_servers=lambda _: ["s1.dc2"]).why
 
 

@@ -29,3 +29,12 @@ def test_servers_without_a_path_are_named_if_the_token_can_read_them():
     partly = DcHealth("dc2", 3, 3, without_path=("s1", "secret"))
     [problem] = datacenter_problems([LOCAL, partly], FILTER)
     assert ("from s1" in problem.text, "secret" in problem.text) == (True, False)
+
+
+def test_failed_members_of_a_lost_datacenter_are_named_if_the_token_can_read_them():
+    readable = SimpleNamespace(node=lambda name: name == "t1.dc2")
+    lost, hidden = (DcHealth(name, 2, 0, failed=("t1", "t2")) for name in ("dc2", "dc3"))
+    first, second = datacenter_problems([LOCAL, lost, hidden], readable)
+    text = first.causes[1].text
+    assert ("t1.dc2" in text, "t2" in text, "force-leave -wan" in text) == (True, False, True)
+    assert len(second.causes) == 1
