@@ -92,10 +92,12 @@ class Page:
 def _manual_page(name: str) -> Response:
     """Return the Markdown source of a page, which `manual.js` renders, or one of its images.
 
-    A page's address omits its folder, so that it stays valid if the page moves.
+    A page's address omits its folder, so that it stays valid if the page moves. The release notes,
+    which have the upgrade steps, are a page too.
     """
     for directory in MANUAL_DIRECTORIES:
         files = {path.name: path for path in directory.rglob("*.md")}
+        files |= {path.name: path for path in directory.parent.glob("CHANGELOG.md")}
         files |= {f"images/{path.name}": path for path in directory.glob("images/*")}
         if name in files and "web-ui.md" in files and files[name].suffix in MANUAL_TYPES:
             kind = {"Content-Type": MANUAL_TYPES[files[name].suffix]}

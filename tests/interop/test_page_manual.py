@@ -31,7 +31,8 @@ def test_no_markup_is_left_and_every_link_has_its_target(tmp_path):
         page.click("Web UI", "footer a")
         page.wait_for("Any agent can serve the UI")
         rendered = {}
-        for path in MANUAL_DIRECTORIES[0].rglob("*.md"):
+        manual = MANUAL_DIRECTORIES[0]
+        for path in [*manual.rglob("*.md"), manual.parent / "CHANGELOG.md"]:
             url = f"{base}dc1/manual/{path.stem}"
             page.run(f"history.pushState(null, '', '{url}'); dispatchEvent(new Event('popstate'))")
             title = path.read_text().partition("# ")[2].partition("\n")[0].replace("`", "")
@@ -45,3 +46,6 @@ def test_no_markup_is_left_and_every_link_has_its_target(tmp_path):
     targets = {f"{url}#{name}" for url, one in rendered.items() for name in one["ids"]}
     links = {link for one in rendered.values() for link in one["links"] if link.startswith(base)}
     assert links - targets - rendered.keys() == set()
+    upgrading, release_notes = f"{base}dc1/manual/upgrading", f"{base}dc1/manual/CHANGELOG"
+    assert release_notes in rendered[upgrading]["links"]
+    assert upgrading in rendered[release_notes]["links"]

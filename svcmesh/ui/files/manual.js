@@ -9,20 +9,27 @@ import { failure, heading } from "./parts.js";
 import { to } from "./router.js";
 
 const INDEX = "README";
+const RELEASE_NOTES = "CHANGELOG";
 const pageOf = ({ rest }) => decode(rest[0] || INDEX);
 
 export const title = (_, values) => /^# (.*)/m.exec(values?.text ?? "")?.[1] ?? "Manual";
 
 export const sources = (context) => ({ text: { at: path`/ui/assets/manual/${pageOf(context)}.md` } });
 
-/** Return the URL of a link's target. The agent serves only the manual, not the files around it. */
+/** Return the base URL of a page's links. Only the depth of its folder matters, not the name. */
+function baseOf(page) {
+  if (page === RELEASE_NOTES) return "file:///";
+  return page === INDEX ? "file:///docs/" : "file:///docs/folder/";
+}
+
+/** Return the URL of a link's target. The agent serves only the manual and the release notes. */
 function resolve(dc, current, target) {
   if (/^(#|https?:)/.test(target)) return target;
-  // Every page except the index is in a folder, which its address omits.
-  const inManual = current === INDEX ? target : target.replace(/^\.\.\//, "");
-  if (inManual.startsWith("images/")) return `/ui/assets/manual/${inManual}`;
-  const [, page, anchor = ""] = /^(?:\w+\/)?([\w.-]+)\.md(#.*)?$/.exec(inManual) ?? [];
-  return page ? to(dc, "manual", [page]) + anchor : null;
+  const { pathname, hash } = new URL(target, baseOf(current));
+  if (pathname === `/${RELEASE_NOTES}.md`) return to(dc, "manual", [RELEASE_NOTES]) + hash;
+  if (pathname.startsWith("/docs/images/")) return pathname.replace("/docs/", "/ui/assets/manual/");
+  const [, page] = /^\/docs\/(?:\w+\/)?([\w.-]+)\.md$/.exec(pathname) ?? [];
+  return page ? to(dc, "manual", [page]) + hash : null;
 }
 
 const rendered = memoize((dc, page, text) =>

@@ -78,6 +78,10 @@ def test_only_pages_and_images_of_the_manual_are_served() -> None:
     assert page.body.startswith(b"# Web UI")
     assert page.headers["Content-Type"].startswith("text/plain")
     assert get("assets/manual/images/services.webp").headers["Content-Type"] == "image/webp"
-    for name in ("../CHANGELOG.md", "images/../../README.md", "images/"):
+    for name in ("../CHANGELOG.md", "CONTRIBUTING.md", "images/../../README.md", "images/"):
         with pytest.raises(ApiError):
             get(f"assets/manual/{name}")
+
+
+def test_release_notes_are_served_with_the_manual() -> None:
+    assert get("assets/manual/CHANGELOG.md").body.startswith(b"# Release notes")
