@@ -22,7 +22,7 @@ from svcmesh.catalog.view.maintenance import is_planned
 from svcmesh.catalog.view.rows import CheckRow, NodeRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.lan.tags import is_server
-from svcmesh.diagnostics.detectors.services import NO_REASON, is_serf_check
+from svcmesh.diagnostics.detectors.services import explain_missing_output, is_serf_check
 from svcmesh.services.checks.output_summary import summarize_output
 
 FULL_SCAN_S: Final = 10.0
@@ -198,7 +198,7 @@ def _status_of_checks(checks: Sequence[CheckRow]) -> HostStatus:
         ]
         if found:
             first, *others = found
-            output = summarize_output(first.output) or NO_REASON
+            output = summarize_output(first.output) or explain_missing_output(first)
             more = f" (and {len(others)} more)" if others else ""
             return HostStatus(state, f"{first.service_name or first.name}: {output}{more}")
     return HostStatus(HostState.ALIVE)

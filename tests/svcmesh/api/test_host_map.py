@@ -106,6 +106,11 @@ async def test_host_has_the_fields_by_which_the_map_groups_it(client, agent):
         ([leave], "left", "left the cluster"),
         ([refuse], "failing", "web: refused"),
         ([refuse, check("critical", "d")], "failing", "web: refused (and 1 more)"),
+        (
+            [check("critical", type="ttl")],
+            "failing",
+            "web: TTL check is waiting for a passing report",
+        ),
         ([check("warning", service="", output="91%")], "warning", "Disk: 91%"),
         ([refuse, maintain_web], "alive", None),
         ([refuse, maintain, fail], "maintenance", "new disk"),
