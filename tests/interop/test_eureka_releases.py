@@ -6,11 +6,9 @@ import urllib.request
 import pytest
 
 from tests.interop.processes import Svcmesh, fetch, running, wait_until
-from tests.interop.releases import earlier_release
+from tests.interop.releases import RELEASE_1_11_3, earlier_release
 
 pytestmark = pytest.mark.interop
-
-RELEASE_1_11_3 = "d040fa729"
 
 
 def send(agent, method, path, body=None):

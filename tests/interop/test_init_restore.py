@@ -13,7 +13,7 @@ from cli.main import main
 from svcmesh.catalog.external.set_aside import replay_copy_untrusted
 from svcmesh.lib.disk.journal import Journal
 from tests.interop.processes import wait_until
-from tests.interop.releases import PREVIOUS_RELEASE, earlier_release
+from tests.interop.releases import RELEASE_1_11_3, earlier_release
 from tests.interop.test_disks import small_disk
 from tests.interop.test_init import Cluster, Host, cluster  # noqa: F401 -- a fixture
 from tests.interop.test_rebuild_secondary import edit_settings, stop
@@ -94,10 +94,10 @@ def test_wrong_files_and_used_hosts_are_refused_without_changes(s1, r1, capfd):
         assert not [*r1.etc.glob("*"), *r1.data.glob("*")]
 
 
-def test_killed_restore_of_the_previous_release_completes_only_once(s1, r1):
+def test_killed_restore_of_a_snapshot_of_1_11_completes_only_once(s1, r1):
     stop(s1.agent)
     (s1.etc / "ports.hcl").write_text("ports { serf_lan = 9301 }")
-    s1.start(tree=earlier_release(PREVIOUS_RELEASE, s1.cluster.folder))
+    s1.start(tree=earlier_release(RELEASE_1_11_3, s1.cluster.folder))
     s1.wait_for_write()
     s1.http("kv/key", "saved")
     back_up(s1)
