@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from dnsserver.records import RCODE_NAMES
+from dnsserver.wire.records import RCODE_NAMES
 
 
 @dataclass(slots=True)

@@ -19,7 +19,7 @@ from random import Random
 
 from bench.lib.agents import Agent, Program, running, until
 from dnsserver.config import DnsConfig
-from dnsserver.labels import encode_name
+from dnsserver.wire.labels import encode_name
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.repair.sync_stages import Sync

@@ -35,8 +35,8 @@ def validate(
     before they copy the certificates.
     """
     # Lazy import: not needed for the help or for flag errors.
-    from svcmesh.agent.first_ca import first_ca_config
-    from svcmesh.agent.server_certificate import check_tls_files
+    from svcmesh.agent.mesh.first_ca import first_ca_config
+    from svcmesh.agent.rpc.server_certificate import check_tls_files
     from svcmesh.config import load_config
     from svcmesh.config.missing_tls_files import without_missing_tls_files
     from svcmesh.errors import ConfigError

@@ -1,7 +1,7 @@
 """The base classes of RPCs that require ACL permissions (see `net/rpc/declarations.py`).
 
 A call carries the token on whose behalf it is made (`net/rpc/token_context.py`). A call without a
-token comes from an authenticated server. `agent/rpc_authorization.py` enforces the permissions.
+token comes from an authenticated server. `agent/rpc/rpc_authorization.py` enforces the permissions.
 """
 
 from collections.abc import Awaitable, Callable, Iterable

@@ -7,9 +7,9 @@ import sys
 from typing import Final
 
 from dnsserver.config import RecursorConfig, ServerLimits
-from dnsserver.query import QUERY_BYTES_MAX
-from dnsserver.recursion import WAITING_MAX
-from dnsserver.recursor_reply import RECORDS_MAX
+from dnsserver.driver.recursion import WAITING_MAX
+from dnsserver.responder.recursor_reply import RECORDS_MAX
+from dnsserver.wire.query import QUERY_BYTES_MAX
 from gossip.config import SerfConfig
 from gossip.serf import message_handler
 from gossip.serf.removals import REMOVALS_MAX

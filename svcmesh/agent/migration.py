@@ -20,7 +20,7 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.lan.tags import is_consul_server
-from svcmesh.cluster.wan.rpc import DatacenterRpc
+from svcmesh.cluster.wan.calls.rpc import DatacenterRpc
 from svcmesh.cluster.wan.topology import DcPlace, all_places
 from svcmesh.config import AgentConfig
 from svcmesh.lib.disk.data_dir import DataDir

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Final
 
-from dnsserver.directory import SERVER_SERVICE
+from dnsserver.directory.directory import SERVER_SERVICE
 from svcmesh.diagnostics.failed_nodes import describe_failures, is_zone_down
 from svcmesh.diagnostics.problems import Problem, Ref, Severity, Subject, subject_label
 from svcmesh.diagnostics.redaction import HIDDEN

@@ -4,7 +4,7 @@ The fallbacks let the commands and a development agent run on all three. On Wind
 no data directory and starts no programs, so code for those needs no fallback there.
 
 Linux's names are looked up at run time, so a test can remove them. `gossip` and `dnsserver` cannot
-import this module, and have `gossip/driver/sockets.py` and `dnsserver/system.py` instead.
+import this module, and have `gossip/driver/sockets.py` and `dnsserver/driver/system.py` instead.
 """
 
 import os

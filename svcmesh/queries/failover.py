@@ -21,11 +21,11 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import QueryRecord
 from svcmesh.catalog.view.answers import is_usable_anywhere
+from svcmesh.cluster.wan.calls.outages import PROBE_SERVICE, DatacenterOutages
+from svcmesh.cluster.wan.calls.rpc import Calls
+from svcmesh.cluster.wan.calls.stale_results import RESPONSE_S, SERVFAIL_AFTER_S, stale_after_s
 from svcmesh.cluster.wan.distances import OtherDatacenters
 from svcmesh.cluster.wan.errors import NoPathError
-from svcmesh.cluster.wan.outages import PROBE_SERVICE, DatacenterOutages
-from svcmesh.cluster.wan.rpc import Calls
-from svcmesh.cluster.wan.stale_results import RESPONSE_S, SERVFAIL_AFTER_S, stale_after_s
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.loop.bounded_dict import BoundedDict

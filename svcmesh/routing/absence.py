@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dnsserver.pool import ServicePool
+from dnsserver.directory.pool import ServicePool
 from svcmesh.catalog.records import QueryRecord, RoutingRecord
 from svcmesh.catalog.view.change_entries import Delay, subject_at
 from svcmesh.catalog.view.change_log import ChangeKind, ChangeLog

@@ -7,9 +7,9 @@ is the only target with IPv6 is therefore in every AAAA response.
 from collections.abc import Generator, Iterable
 from typing import Final
 
-from dnsserver.instances import ServiceAnswer
-from dnsserver.pool import ServicePool, address_of
-from dnsserver.records import AAAA, A
+from dnsserver.directory.instances import ServiceAnswer
+from dnsserver.directory.pool import ServicePool, address_of
+from dnsserver.wire.records import AAAA, A
 from svcmesh.catalog.view.answers import instance_answer
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.routing.evaluation import Choice, Decision

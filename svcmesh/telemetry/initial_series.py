@@ -7,7 +7,7 @@ first event. Components whose totals start at 0 need no entry here.
 from collections.abc import Mapping
 from typing import Final
 
-from dnsserver.records import RCODE_NAMES
+from dnsserver.wire.records import RCODE_NAMES
 from svcmesh.telemetry.metrics import Metrics, Series
 
 _REASONS: Final[Mapping[str, str]] = {

@@ -74,7 +74,7 @@ def test_only_platform_modules_import_what_windows_lacks() -> None:
         if unix_import.search(path.read_text())
     }
     assert found == {
-        "dnsserver/system.py",
+        "dnsserver/driver/system.py",
         "gossip/driver/sockets.py",
         "svcmesh/client/sharing.py",
         "svcmesh/lib/system.py",

@@ -5,11 +5,7 @@ import struct
 from collections.abc import Awaitable, Callable
 from random import Random
 
-from dnsserver import (
-    DnsConfig,
-    DnsServer,
-    ServerLimits,
-)
+from dnsserver import DnsConfig, DnsServer, ServerLimits
 from tests.dnsserver.fakes import FakeDirectory, query
 
 LOOPBACK = ("127.0.0.1", 0)

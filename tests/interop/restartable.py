@@ -11,7 +11,7 @@ from unittest.mock import patch
 
 from svcmesh_cli.main import main
 
-from svcmesh.agent.address_change import AddressMonitor
+from svcmesh.agent.host.address_change import AddressMonitor
 from svcmesh.catalog.replica.config import ReplicaConfig
 
 SYNC_S = 60.0

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from svcmesh.agent.auto_encrypt import Enroll
+from svcmesh.agent.rpc.auto_encrypt import Enroll
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import OutgoingTlsPolicy, RpcError, RpcPool, RpcRefusedError
 from svcmesh.net.rpc.token_context import TOKEN

@@ -67,10 +67,10 @@ NEEDED_LATER = {
     *("svcmesh.store.log", "svcmesh.raft.machine", "svcmesh.store.server.server"),
     *("sortedcontainers", "svcmesh.store.state.machine", "svcmesh.store.state.acl_component"),
     *("svcmesh.store.forwarding.endpoint", "svcmesh.store.forwarding.tokens"),
-    *("svcmesh.cluster.wan.wan", "svcmesh.cluster.wan.summaries.table"),
-    *("svcmesh.agent.mesh_replication", "svcmesh.raft.messages"),
+    *("svcmesh.cluster.wan.pool.wan", "svcmesh.cluster.wan.summaries.table"),
+    *("svcmesh.agent.mesh.mesh_replication", "svcmesh.raft.messages"),
     # Used only if ACLs are enabled.
-    *("svcmesh.acl.token_cache", "svcmesh.acl.token_replica", "svcmesh.agent.acl_replication"),
+    *("svcmesh.acl.token_cache", "svcmesh.acl.token_replica", "svcmesh.agent.acl.acl_replication"),
 }
 
 

@@ -3,8 +3,8 @@
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
-from dnsserver.instances import ServiceAnswer
-from dnsserver.records import AAAA, CNAME, NOERROR, NXDOMAIN, SRV, A
+from dnsserver.directory.instances import ServiceAnswer
+from dnsserver.wire.records import AAAA, CNAME, NOERROR, NXDOMAIN, SRV, A
 from svcmesh.routing.reasons import address_reason
 
 if TYPE_CHECKING:

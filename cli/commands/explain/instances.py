@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
-from dnsserver.instances import NodeAnswer, ServiceAnswer
+from dnsserver.directory.instances import NodeAnswer, ServiceAnswer
 from dnsserver.names import CONNECT, NodeName, ServiceName
 from svcmesh.catalog.view.health import is_served
 from svcmesh.lib.golang.formats import join_host_port

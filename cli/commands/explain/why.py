@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Final
 
 from dnsserver.names import CONNECT, NodeName, QueryName, ServiceName
-from dnsserver.records import A
+from dnsserver.wire.records import A
 from svcmesh.catalog.tag_checks import TagResult, parse_tag_result
 from svcmesh.lib.domains import display_domain
 from svcmesh.lib.golang.formats import join_host_port

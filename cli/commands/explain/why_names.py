@@ -8,8 +8,8 @@ from contextlib import suppress
 from itertools import chain
 from typing import Final
 
-from dnsserver.addresses import pack_address
 from dnsserver.names import QueryName, ServiceName
+from dnsserver.wire.addresses import pack_address
 from svcmesh.catalog.tag_checks import parse_tag_result
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.lib.phrases import format_count, join_truncated

@@ -20,8 +20,8 @@ from svcmesh.acl.resolver import AclUnavailableError, UnknownTokenError
 from svcmesh.api.common.foreign_indexes import LOCAL_INDEX_HEADER
 from svcmesh.api.common.parameters import cache_control, wait_options
 from svcmesh.api.components import Call
+from svcmesh.cluster.wan.calls.stale_results import stale_after_s
 from svcmesh.cluster.wan.errors import NoPathError
-from svcmesh.cluster.wan.stale_results import stale_after_s
 from svcmesh.lib.loop.tasks import detach
 from svcmesh.net.http.cache import query_key_of
 from svcmesh.net.http.messages import ApiError, Response, without_token

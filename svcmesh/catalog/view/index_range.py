@@ -5,7 +5,7 @@ no earlier run and no other agent is likely to have returned, but not high ones.
 2^31 for 100,000 starts, because some clients have 32-bit fields for them.
 `api/common/foreign_indexes.py` serves the clients that come with a higher index.
 
-`agent/persistent_state.py` saves the reservations. This module does no I/O.
+`agent/membership/persistent_state.py` saves the reservations. This module does no I/O.
 """
 
 from random import Random

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from gossip.types import MemberName
 from svcmesh.cluster.lan.servers import KnownServer
 from svcmesh.cluster.wan.errors import wrong_datacenter_error
-from svcmesh.cluster.wan.keepalive import GRACE_ROUND_TRIPS, ROUND_TRIP_S_MAX, UNMEASURED_S
+from svcmesh.cluster.wan.pings.keepalive import GRACE_ROUND_TRIPS, ROUND_TRIP_S_MAX, UNMEASURED_S
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcServer, Topology
 from svcmesh.errors import DecodeError, SvcmeshError
 from svcmesh.lib.golang.formats import join_host_port
@@ -256,7 +256,7 @@ class DcHealthTable:
 
     def _failed_utc(self, servers: Sequence[DcServer]) -> float | None:
         # Imported lazily: only servers need it.
-        from svcmesh.cluster.wan.wan import WanPool
+        from svcmesh.cluster.wan.pool.wan import WanPool
 
         if not servers or not isinstance(self._wan, WanPool):
             return None

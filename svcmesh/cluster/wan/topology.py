@@ -1,6 +1,6 @@
 """Derives datacenters, their servers and their distances from the WAN member table.
 
-`wan.py` runs the pool itself.
+`pool/wan.py` runs the pool itself.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

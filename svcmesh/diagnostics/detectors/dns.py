@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from dnsserver.recursion import Failure
+from dnsserver.driver.recursion import Failure
 from gossip.types import Address
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Severity, Subject
 from svcmesh.dns.server import DnsFacts

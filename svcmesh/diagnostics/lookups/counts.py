@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import Struct
 
 from dnsserver.names import QueryName, ServiceName
-from dnsserver.records import NOERROR, NXDOMAIN
+from dnsserver.wire.records import NOERROR, NXDOMAIN
 
 KEYS_MAX: Final = 8192
 """The most distinct keys that are kept between two calls of `LookupCounts.take`."""
@@ -84,7 +84,7 @@ class LookupCounts:
     def count_dns(
         self, name: bytes, rcode: int, client: str, repeats: dict[str, int] | None
     ) -> None:
-        """Count a DNS query. This is a `dnsserver.responder.QueryObserver`."""
+        """Count a DNS query. This is a `dnsserver.responder.responder.QueryObserver`."""
         if rcode == NXDOMAIN and (known := self._known_services) is not None:
             suffixes, end = self._filter.service_suffixes, 1 + name[0]
             if name[1:end] not in known:

@@ -4,7 +4,7 @@ from collections.abc import Generator, Iterable
 from enum import IntEnum
 from typing import Final
 
-from dnsserver.records import NOERROR
+from dnsserver.wire.records import NOERROR
 from svcmesh.diagnostics.lookups.counts import FloodFilter, Key, LookupCounts, Protocol
 from svcmesh.diagnostics.lookups.demand import failing_since_utc, lasting_departure, longest_pause_s
 from svcmesh.diagnostics.lookups.names import LookupNames

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from dnsserver.directory import SERVER_SERVICE
+from dnsserver.directory.directory import SERVER_SERVICE
 from dnsserver.names import CONNECT
 from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord
 from svcmesh.catalog.view.change_log import ChangeLog

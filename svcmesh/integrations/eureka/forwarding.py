@@ -21,7 +21,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import Final
 
-from dnsserver.addresses import normalize_address
+from dnsserver.wire.addresses import normalize_address
 from gossip.serf.events import MemberStatus
 from gossip.types import Address, MemberName
 from svcmesh.catalog.view.view import CatalogView

@@ -12,7 +12,7 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 from msgspec import Meta, Raw, Struct
 
-from dnsserver.addresses import normalize_address
+from dnsserver.wire.addresses import normalize_address
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.strings import quote
 

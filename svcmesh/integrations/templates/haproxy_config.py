@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from dnsserver.addresses import normalize_address
+from dnsserver.wire.addresses import normalize_address
 from svcmesh.errors import SvcmeshError
 
 BACKEND_SECTIONS: Final = frozenset({"backend", "listen"})

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from dnsserver import names
-from dnsserver.records import A
+from dnsserver.wire.records import A
 from svcmesh.lib.domains import CONSUL_DOMAIN, DEFAULT_DOMAIN
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from dnsserver.addresses import normalize_address
+from dnsserver.wire.addresses import normalize_address
 from svcmesh.integrations.xds import defaults
 from svcmesh.integrations.xds.callers import one_service
 from svcmesh.integrations.xds.encoding import (

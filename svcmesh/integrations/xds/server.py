@@ -4,7 +4,7 @@ import logging
 import ssl
 from functools import partial
 
-from dnsserver.accepting import Acceptor
+from dnsserver.driver.accepting import Acceptor
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import grpc_listeners

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from dnsserver.addresses import normalize_address
+from dnsserver.wire.addresses import normalize_address
 from svcmesh.catalog.records import MeshServiceRecord
 from svcmesh.integrations.xds.encoding import Json
 from svcmesh.integrations.xds.proxy_settings import OF_PROXY, OF_UPSTREAM, parse_settings

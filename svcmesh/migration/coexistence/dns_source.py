@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from random import Random
 
-from dnsserver.directory import Directory
-from svcmesh.cluster.wan.rpc import Calls
+from dnsserver.directory.directory import Directory
+from svcmesh.cluster.wan.calls.rpc import Calls
 from svcmesh.dns.directory import CatalogDirectory
 from svcmesh.migration.coexistence.coexistence import Coexistence
 from svcmesh.migration.coexistence.dns_directory import CoexistenceDirectory

@@ -11,7 +11,7 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
-from dnsserver.accepting import Acceptor
+from dnsserver.driver.accepting import Acceptor
 from svcmesh.errors import ConfigError
 from svcmesh.lib.kept_sockets import KEPT_SOCKETS
 from svcmesh.lib.loop.accepting import accept_queued

@@ -26,7 +26,7 @@ type Reply[Result] = Callable[[Result | RpcError], None]
 
 
 class AllowedCallers(Enum):
-    """The agents that may send an RPC. `agent/rpc_authorization.py` enforces this."""
+    """The agents that may send an RPC. `agent/rpc/rpc_authorization.py` enforces this."""
 
     SERVERS = auto()
     """Only servers."""

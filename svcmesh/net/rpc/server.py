@@ -14,7 +14,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from dnsserver.system import set_no_delay
+from dnsserver.driver.system import set_no_delay
 from svcmesh.lib.loop.tasks import BackgroundTasks
 from svcmesh.net.rpc.connection import Connection, RpcLimits
 from svcmesh.net.rpc.frames import rejection_frame

@@ -35,8 +35,8 @@ def seconds_untrusted(seconds: float, *, max_s: float) -> float:
 class Methods(Struct, frozen=True):
     """The functions that receive a peer's bodies, by method name.
 
-    `agent/rpc_authorization.py` builds them from the declared `RpcMethods`. A function in `calls`
-    receives the body and the seconds until the deadline, and returns the response.
+    `agent/rpc/rpc_authorization.py` builds them from the declared `RpcMethods`. A function in
+    `calls` receives the body and the seconds until the deadline, and returns the response.
     """
 
     calls: Mapping[str, Callable[[Body, float], Awaitable[Body]]] = field(default_factory=dict)

@@ -1,7 +1,7 @@
 """Context variables that hold the ACL token and caller of the current request.
 
 The token propagates automatically: a task inherits it from its creator, and each RPC call sends it
-to the other agent, which authorizes it again (`svcmesh/agent/rpc_authorization.py`).
+to the other agent, which authorizes it again (`svcmesh/agent/rpc/rpc_authorization.py`).
 """
 
 from contextvars import ContextVar

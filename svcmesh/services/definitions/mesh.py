@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from msgspec.structs import asdict, replace
 
-from dnsserver.addresses import normalize_address
+from dnsserver.wire.addresses import normalize_address
 from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord, ServiceRecord
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.lib.golang.json_fields import DecodeOptions, JsonFields

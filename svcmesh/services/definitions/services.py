@@ -13,7 +13,7 @@ import orjson
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dnsserver.addresses import normalize_address
+from dnsserver.wire.addresses import normalize_address
 from svcmesh.catalog.records import Locality, MeshServiceRecord, ServiceRecord, TaggedAddress
 from svcmesh.errors import limit_exceeded
 from svcmesh.lib.domains import is_host_name

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 from uuid import UUID
 
-from dnsserver.addresses import normalize_address
+from dnsserver.wire.addresses import normalize_address
 from svcmesh.cluster.lan.servers import KnownServer
 from svcmesh.errors import StorageError
 from svcmesh.lib.files import CONFIG_FILE, read_limited

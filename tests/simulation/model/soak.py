@@ -17,7 +17,7 @@ SHARED_TYPES = (type, ModuleType, CodeType, logging.Logger, Process, Thread, Soc
 """Objects of these types do not belong to one agent."""
 
 SMALL_LIMITS = {
-    "dnsserver.responder": {"CACHE_BYTES_MAX": 16 * 1024},
+    "dnsserver.responder.responder": {"CACHE_BYTES_MAX": 16 * 1024},
     "svcmesh.api.common.foreign_indexes": {"ENTRIES_MAX": 50},
     "svcmesh.catalog.view.create_order": {"SERVICES_MAX": 50},
     "svcmesh.catalog.view.departures": {"NAMES_MAX": 50},

@@ -6,7 +6,7 @@ from uuid import uuid4
 import pytest
 
 from svcmesh.acl.token_cache import FetchSecrets, ResolveToken
-from svcmesh.agent.auto_encrypt import Enroll
+from svcmesh.agent.rpc.auto_encrypt import Enroll
 from svcmesh.catalog.confirmation.messages import SaveRecords
 from svcmesh.cluster.wan.distances import ListDistances
 from svcmesh.cluster.wan.health import GetDcHealth

@@ -2,8 +2,8 @@
 
 import pytest
 
-from svcmesh.agent import readmission
-from svcmesh.agent.joining import UNANSWERED_S
+from svcmesh.agent.membership import readmission
+from svcmesh.agent.membership.joining import UNANSWERED_S
 from svcmesh.cluster.lan.joining import SEARCH_S
 from tests.simulation.node import FAILED
 

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from svcmesh.agent.acl_replication import FetchRecords, ListDigests
-from svcmesh.agent.mesh_replication import PollPrimaryMesh, SignIntermediate
+from svcmesh.agent.acl.acl_replication import FetchRecords, ListDigests
+from svcmesh.agent.mesh.mesh_replication import PollPrimaryMesh, SignIntermediate
 from svcmesh.api.common.authorization import FILTERED_HEADER
 from svcmesh.api.common.endpoints import DcForwarding
 from svcmesh.api.common.forwarded_messages import PackedRequest, PackedResponse, PrimaryRequest

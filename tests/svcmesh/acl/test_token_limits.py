@@ -10,14 +10,14 @@ from svcmesh.acl import token_replica
 from svcmesh.acl.agent_tokens import TokenKind
 from svcmesh.acl.authorizer import AccessLevel, Resource
 from svcmesh.acl.records import GLOBAL_MANAGEMENT, Policy, Token
-from svcmesh.agent.acl_replication import AclReplicationEndpoint, FetchRecords
+from svcmesh.agent.acl.acl_replication import AclReplicationEndpoint, FetchRecords
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError
 from svcmesh.store.forwarding import tokens as stored_tokens
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.acl.test_token_replica import SECRET, Server, may_read, new_replica, own_tokens
-from tests.svcmesh.agent.test_acl_replication import Datacenter
+from tests.svcmesh.agent.acl.test_acl_replication import Datacenter
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.store.restarted import create, restarted

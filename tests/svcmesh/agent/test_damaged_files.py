@@ -8,8 +8,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 
 from svcmesh.acl.agent_tokens import TokenKind
-from svcmesh.agent import persistent_state
 from svcmesh.agent.agent import Agent
+from svcmesh.agent.membership import persistent_state
 from svcmesh.config import load_config
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir

@@ -26,7 +26,7 @@ from svcmesh.client import AsyncClient, ClientError
 from svcmesh.client.transport import Transport
 from svcmesh.cluster.lan.lost_peers import LostPeers
 from svcmesh.cluster.wan.messages import Execute
-from svcmesh.cluster.wan.wan import WanPool
+from svcmesh.cluster.wan.pool.wan import WanPool
 from svcmesh.config import load_config
 from svcmesh.dns import readiness as dns_readiness
 from svcmesh.dns.remote_codec import LookupLocalRoute, LookupLocalService, LookupNode, LookupService

@@ -7,7 +7,7 @@ import pytest
 
 from cli.commands.explain.why import service_report
 from dnsserver import NodeAnswer, RemoteLookupFailure, ServiceAnswer
-from dnsserver.pool import ServicePool
+from dnsserver.directory.pool import ServicePool
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.catalog.records import (
     CheckRecord,

@@ -5,7 +5,7 @@ from asyncio import sleep
 import pytest
 from msgspec.structs import replace
 
-from dnsserver.records import NXDOMAIN
+from dnsserver.wire.records import NXDOMAIN
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import (

@@ -6,8 +6,8 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from dnsserver.directory import Directory, ServerAnswer
-from dnsserver.instances import NodeAnswer, ServiceAnswer
+from dnsserver.directory.directory import Directory, ServerAnswer
+from dnsserver.directory.instances import NodeAnswer, ServiceAnswer
 from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource, Rule
 from svcmesh.acl.denials import missing_rules

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from dnsserver import DnsConfig, DnsCounters, Responder
-from dnsserver.records import NOERROR
+from dnsserver.wire.records import NOERROR
 from tests.dnsserver.fakes import wire_name
 from tests.svcmesh.routing.world import World, in_world
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from dnsserver.directory import InvalidQueryName, QueryAnswer, RemoteQuery
+from dnsserver.directory.directory import InvalidQueryName, QueryAnswer, RemoteQuery
 from gossip.wire.messages import Coordinate
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.catalog.records import (

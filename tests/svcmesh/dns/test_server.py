@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock, Mock, patch
 import pytest
 
 from dnsserver import DnsServer, PendingLookup
-from dnsserver.recursion import LOOP_REASON, Failure
+from dnsserver.driver.recursion import LOOP_REASON, Failure
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.resolver import UNKNOWN
 from svcmesh.catalog.readiness import Readiness

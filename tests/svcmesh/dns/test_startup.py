@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dnsserver import DnsConfig, DnsCounters, Responder
-from dnsserver.pending import LookUp
+from dnsserver.responder.pending import LookUp
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.catalog.readiness import Contact, Readiness, State
 from svcmesh.catalog.records import HealthStatus, Kind, NodeRecord, ServiceRecord

@@ -2,8 +2,8 @@
 
 import pytest
 
-from dnsserver.pool import DIRECT_MAX, ServicePool, address_encoding
-from dnsserver.records import A
+from dnsserver.directory.pool import DIRECT_MAX, ServicePool, address_encoding
+from dnsserver.wire.records import A
 from svcmesh.catalog.records import HealthStatus, MeshServiceRecord, NodeId
 from svcmesh.catalog.replica.changes import NodeHealthChanged
 from tests.svcmesh.routing.world import World, in_world

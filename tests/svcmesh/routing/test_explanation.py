@@ -1,6 +1,6 @@
 """The verdicts on instances in other datacenters, and with the agent's ACL token for DNS."""
 
-from dnsserver.records import AAAA
+from dnsserver.wire.records import AAAA
 from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource, Rule
 from svcmesh.routing.explanation import DnsExplainer, DnsRules, Explanation
 from tests.svcmesh.routing.world import World, in_world

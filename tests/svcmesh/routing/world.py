@@ -12,7 +12,7 @@ from dnslib import QTYPE, RCODE, DNSRecord, EDNSOption
 from dnslib.dns import EDNS0
 
 from dnsserver import DnsConfig, DnsCounters, Responder
-from dnsserver.pending import LookUp
+from dnsserver.responder.pending import LookUp
 from svcmesh.catalog.records import Body, CheckRecord, Locality, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.changes import NodeBound, OwnNode, RecordChanged

@@ -6,7 +6,7 @@ from random import Random
 import msgspec
 import pytest
 
-from svcmesh.agent.persistent_state import reserve_epoch
+from svcmesh.agent.membership.persistent_state import reserve_epoch
 from svcmesh.lib.disk.checksums import with_checksum
 from svcmesh.lib.disk.data_dir import JOURNAL, DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter

@@ -15,7 +15,7 @@ from gossip.serf.events import MemberStatus
 from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.token_sync import NOTHING
 from svcmesh.agent.diagnostics import store_facts
-from svcmesh.agent.rpc_authorization import authorized_methods
+from svcmesh.agent.rpc.rpc_authorization import authorized_methods
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.errors import SvcmeshError

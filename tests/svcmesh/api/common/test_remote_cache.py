@@ -131,7 +131,7 @@ async def test_overdue_requests_are_bounded(monkeypatch: pytest.MonkeyPatch) -> 
 async def test_wait_for_a_response_grows_with_the_round_trip_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("svcmesh.cluster.wan.stale_results.RESPONSE_S", 0.0)
+    monkeypatch.setattr("svcmesh.cluster.wan.calls.stale_results.RESPONSE_S", 0.0)
     async with started() as world:
         await world.get()
         world.agent.remote.round_trip_s = lambda _: 30.0

@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from dnsserver import RemoteLookupFailure
-from dnsserver.instances import NodeAnswer, ServiceAnswer
-from dnsserver.pool import ServicePool
+from dnsserver.directory.instances import NodeAnswer, ServiceAnswer
+from dnsserver.directory.pool import ServicePool
 from svcmesh.api.common.routed import REMOTE_POLL_S
 from svcmesh.catalog.readiness import Doubt
 from svcmesh.catalog.records import Locality, NamedPort, NodeRecord, ServiceRecord

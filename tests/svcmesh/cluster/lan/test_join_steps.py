@@ -8,7 +8,7 @@ import pytest
 
 from gossip import Address, Ending, JoinResult
 from gossip.types import Peer
-from svcmesh.agent.joining import Joining
+from svcmesh.agent.membership.joining import Joining
 from svcmesh.cluster.lan.former_peers import join_digest
 from svcmesh.cluster.lan.join_rules import FORMING_S
 from svcmesh.cluster.lan.peers import LAN_FILES, REJOIN_ADVICE, SavedPeers, pack_peers

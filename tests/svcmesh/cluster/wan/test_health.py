@@ -18,9 +18,9 @@ from svcmesh.cluster.wan.health import (
     GetDcHealth,
     GetOwnDcHealth,
 )
-from svcmesh.cluster.wan.keepalive import GRACE_ROUND_TRIPS, ROUND_TRIP_S_MAX, UNMEASURED_S
+from svcmesh.cluster.wan.pings.keepalive import GRACE_ROUND_TRIPS, ROUND_TRIP_S_MAX, UNMEASURED_S
+from svcmesh.cluster.wan.pool.wan import WanPool
 from svcmesh.cluster.wan.topology import DcServer
-from svcmesh.cluster.wan.wan import WanPool
 from svcmesh.net.rpc import Methods
 from svcmesh.net.rpc.errors import RpcError, RpcRefusedError
 from tests.support import virtual

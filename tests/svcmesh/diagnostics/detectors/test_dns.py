@@ -1,4 +1,4 @@
-from dnsserver.recursion import Failure
+from dnsserver.driver.recursion import Failure
 from svcmesh.diagnostics.detectors.dns import dns_problems
 from svcmesh.diagnostics.problems import Cause, Severity
 from svcmesh.dns.server import DnsFacts

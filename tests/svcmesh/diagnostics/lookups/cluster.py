@@ -6,7 +6,7 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
-from dnsserver.records import NOERROR
+from dnsserver.wire.records import NOERROR
 from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.diagnostics.lookups.serving import Statistics

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dnsserver.records import NOERROR, NXDOMAIN
+from dnsserver.wire.records import NOERROR, NXDOMAIN
 from svcmesh.diagnostics.lookups.counts import (
     KEYS_MAX,
     UNCHECKED_FAILURES_MAX,

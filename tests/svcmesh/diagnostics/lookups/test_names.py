@@ -6,7 +6,7 @@ from urllib.parse import quote
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from dnsserver.records import NXDOMAIN, SERVFAIL
+from dnsserver.wire.records import NXDOMAIN, SERVFAIL
 from svcmesh.catalog.records import MeshServiceRecord, QueryRecord, RoutingRecord
 from svcmesh.catalog.view.view import NO_NODE
 from svcmesh.diagnostics.lookups.table import Result

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dnsserver.records import NXDOMAIN
+from dnsserver.wire.records import NXDOMAIN
 from svcmesh.diagnostics.lookups import collector, stats
 from svcmesh.diagnostics.lookups.collector import LookupCollector, ReportsFullError
 from svcmesh.diagnostics.lookups.counts import KEYS_MAX

@@ -10,9 +10,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from dnsserver.directory import RemoteLookupFailure
-from dnsserver.instances import NodeAnswer, ServiceAnswer
-from dnsserver.pool import ServicePool
+from dnsserver.directory.directory import RemoteLookupFailure
+from dnsserver.directory.instances import NodeAnswer, ServiceAnswer
+from dnsserver.directory.pool import ServicePool
 from svcmesh.acl.authorizer import (
     EVERYTHING,
     AccessLevel,

@@ -3,7 +3,7 @@
 from asyncio import sleep
 
 from dnsserver.names import ServiceName
-from dnsserver.records import NOERROR, NXDOMAIN
+from dnsserver.wire.records import NOERROR, NXDOMAIN
 from svcmesh.integrations.xds.endpoints import ServiceEndpoints, Subscription
 from tests.support.builders import new_instances
 from tests.support.virtual import run

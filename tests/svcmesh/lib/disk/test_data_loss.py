@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from svcmesh.agent.persistent_state import load_node_id
+from svcmesh.agent.membership.persistent_state import load_node_id
 from svcmesh.diagnostics.history.log_file import ChangeLogFile
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from svcmesh.agent.persistent_state import OwnState
+from svcmesh.agent.membership.persistent_state import OwnState
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.config import load_config

@@ -6,7 +6,7 @@ from random import Random
 from typing import Any
 
 from dnsserver import DirectoryFeatures, DnsConfig, DnsCounters, Responder
-from dnsserver.pending import LookUp
+from dnsserver.responder.pending import LookUp
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.dns_directory import CoexistenceDirectory

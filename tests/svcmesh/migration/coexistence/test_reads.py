@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from svcmesh.cluster.wan.calls.outages import PROBE_SERVICE, DatacenterOutages
 from svcmesh.cluster.wan.errors import RejectedError, UnreachableError
-from svcmesh.cluster.wan.outages import PROBE_SERVICE, DatacenterOutages
 from svcmesh.dns.remote_codec import LookupService
 from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.reads import CoexistenceCalls, ConsulReads

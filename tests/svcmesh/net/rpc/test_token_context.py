@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from svcmesh.agent.rpc import ServerAuthenticator
+from svcmesh.agent.rpc.rpc import ServerAuthenticator
 from svcmesh.net.rpc import (
     IncomingTlsPolicy,
     Methods,

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import cache, wraps
 from typing import Any
 
-from svcmesh.agent.rpc_authorization import authorized_methods
+from svcmesh.agent.rpc.rpc_authorization import authorized_methods
 from svcmesh.net.rpc import AllowedCallers, Rpc, RpcMethod, RpcMethods
 from svcmesh.net.rpc.packing import pack, unpack_untrusted
 

@@ -2,7 +2,7 @@
 
 import msgpack
 
-from svcmesh.agent.rpc_authorization import authorized_methods
+from svcmesh.agent.rpc.rpc_authorization import authorized_methods
 from svcmesh.store.forwarding.messages import ApplyWrites
 from tests.support.patience import until
 from tests.svcmesh.store.test_store import server_store

@@ -1,0 +1,1 @@
+"""Connects `svcmesh/acl/` to the agent, and replicates ACLs between datacenters."""

@@ -1,0 +1,1 @@
+"""What the agent's process tells its host, and what it watches there."""

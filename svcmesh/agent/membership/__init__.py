@@ -1,0 +1,1 @@
+"""The agent's identity across restarts, and how it joins the LAN and WAN pools."""

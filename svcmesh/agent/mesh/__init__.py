@@ -1,0 +1,1 @@
+"""Connects `svcmesh/mesh/` to the agent, and replicates its state between datacenters."""

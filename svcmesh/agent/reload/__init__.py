@@ -1,0 +1,1 @@
+"""Applies a changed configuration to a running agent. Start with `reloading.py`."""

@@ -1,0 +1,1 @@
+"""The agent's RPC client and server, with their authorization and TLS certificates."""

@@ -1,0 +1,1 @@
+"""Runs the `watches` of the configuration. Start with `watches.py`."""

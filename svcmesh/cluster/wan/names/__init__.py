@@ -1,0 +1,4 @@
+"""Keeps apart two clusters that have, or had, the same datacenter name.
+
+Start with `name_claims.py`.
+"""
