@@ -115,6 +115,8 @@ def test_every_setting_is_read_by_some_code() -> None:
     read = {name for text in unquoted for name in re.findall(r"\.(\w+)", text)}
     # The web UI reads the first one, and `config/tls.py` reads the others by path.
     read |= {"dashboard_url_templates", "verify_incoming_https", "verify_incoming_rpc"}
+    # `api/common/endpoints.py` reads this one by path.
+    read |= {"http_max_request_body_size"}
     # `config/resolving.py` turns these into tagged addresses.
     read |= {f"advertise_addr{pool}_ipv{version}" for pool in ("", "_wan") for version in (4, 6)}
     assert set(declared(AgentConfig)) - read == set(), "settings that nothing reads"
