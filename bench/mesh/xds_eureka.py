@@ -20,7 +20,7 @@ import psutil
 from svcmesh.integrations.xds.messages import ENDPOINTS
 from svcmesh.lib.golang.protobuf import text
 from tests.interop.processes import Svcmesh, running, wait_until
-from tests.svcmesh.agent.test_integrations import XdsClient
+from tests.svcmesh.agent.xds_client import XdsClient
 
 ADDRESS = "127.0.85.1"
 EUREKA = f"http://{ADDRESS}:8761/eureka/apps"

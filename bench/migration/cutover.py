@@ -19,8 +19,8 @@ import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from tests.interop.consul_host import Host
 from tests.interop.processes import Child, Svcmesh, fetch, killed_on_exit, wait_until
-from tests.interop.test_from_consul import Host
 
 CONSUL_ADDRESSES, SVCMESH_ADDRESS = [f"127.0.85.{number}" for number in (1, 2, 3)], "127.0.85.9"
 BATCH = 64

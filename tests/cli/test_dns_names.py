@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.cli.test_routing import serve_policy
-from tests.cli.test_why import FOUND
+from tests.cli.routing_policies import serve_policy
+from tests.cli.why_responses import FOUND
 
 
 @pytest.fixture(autouse=True)

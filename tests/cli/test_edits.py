@@ -3,21 +3,7 @@
 import pytest
 
 from cli.commands.edits import describe_edits
-
-POLICY_CHANGES = [
-    ("a=1, b=9, fail-open", "a=5, b=9, fail-open", "a=1 → a=5"),
-    ("a=1, b=9", "a=1, b=9, failover c", "adds failover c"),
-    ("prefer zone, fail-open", "prefer zone", "drops fail-open"),
-    (
-        "failover a, failover b, weighted",
-        "failover b, failover a, weighted",
-        "failover a, failover b → failover b, failover a",
-    ),
-    ("a=1, …", "a=2, …", "a=1 → a=2"),
-    ("…", "…", "changed"),
-    ("", "a=1, b=9", "none → a=1, b=9"),
-    ("a=1, b=9", "", "a=1, b=9 → none"),
-]
+from tests.cli.routing_policies import POLICY_CHANGES
 
 
 @pytest.mark.parametrize(("old", "new", "text"), POLICY_CHANGES)

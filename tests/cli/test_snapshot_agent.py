@@ -11,8 +11,8 @@ from cli.commands.snapshot import agent as snapshot_agent
 from cli.commands.snapshot.backup_directory import BackupDirectory
 from svcmesh.lib.loop.tasks import cancel_and_wait
 from svcmesh.net.api_connection import ApiConnection
+from tests.cli.backups import back_up, files, write_snapshot
 from tests.cli.conftest import Run, StubApi
-from tests.cli.test_backup_directory import back_up, files, write_snapshot
 from tests.support.patience import DEADLINE_S, until
 from tests.support.task_limit import at_task_limit
 

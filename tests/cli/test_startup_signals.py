@@ -11,8 +11,8 @@ from contextlib import contextmanager
 import pytest
 
 from tests.interop.processes import wait_until
-from tests.svcmesh.lib.test_init_process import AS_INIT
 
+AS_INIT = ("unshare", "--user", "--map-root-user", "--pid", "--fork", "--kill-child")
 SIGNAL_AT_IMPORT = """
 import os, sys
 def on_event(event, args):

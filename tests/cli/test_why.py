@@ -6,17 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from tests.cli.conftest import Run, StubApi
-
-FOUND = {
-    "Node": "n7",
-    "Status": "failed",
-    "Address": "127.0.0.9:8301",
-    "Incarnation": 7,
-    "Timeline": [
-        {"At": "2023-11-14T22:13:20.250Z", "Text": "suspected by n3: no answer"},
-        {"At": "2023-11-14T22:13:21.750Z", "Text": "declared failed by n3: no answer"},
-    ],
-}
+from tests.cli.why_responses import FOUND, list_in_datacenters
 
 
 def test_timeline_has_one_line_per_step(run: Run, api: StubApi) -> None:
@@ -200,12 +190,6 @@ def test_from_names_the_nodes_that_may_enforce_older_intentions(run: Run, api: S
 def test_line_break_in_a_name_does_not_start_a_line(run: Run, api: StubApi) -> None:
     api.answer("/v1/agent/why/n7", {**FOUND, "Node": "n7\nforged"})
     assert run("why", "n7").out.startswith("n7?forged has failed")
-
-
-def list_in_datacenters(api, service, *names):
-    places = [{"Datacenter": name} for name in names]
-    api.answer("/v1/catalog/datacenters", ["dc1", "dc2", "dc3"])
-    api.answer("/v1/catalog/services", [{"Service": service, "Datacenters": places}])
 
 
 def test_other_datacenters_are_named_for_a_service_without_local_instances(run, api):

@@ -5,35 +5,16 @@ Consul has no command that prints a template's result, but it quotes an invalid 
 
 import json
 import re
-import shlex
-import subprocess
 import sys
 from urllib.parse import unquote_plus
 
 import pytest
 
-from tests.interop.processes import PATIENCE_S, require_program
-from tests.interop.test_consul_pool import CONSUL
+from tests.interop.consul_agent import CONSUL
+from tests.interop.interfaces import run_on
 
 pytestmark = pytest.mark.interop
 
-SETUP = """
-mount -t sysfs sysfs /sys
-ip link set lo up
-card() {
-    name=$1; shift
-    ip link add $name type veth peer $name-p
-    ip link set $name addrgenmode none
-    ip link set $name up
-    for address; do ip address add $address dev $name; done
-}
-bridge() {
-    ip link add $1 type bridge
-    ip link set $1 addrgenmode none
-    ip link set $1 up
-    ip address add $2 dev $1
-}
-"""
 
 HOSTS = {
     "floating addresses and labels": """
@@ -133,18 +114,6 @@ from svcmesh.config.address_templates import expand
 from svcmesh.config.interfaces import host_addresses
 print(json.dumps([expand("{{" + one + "}}", host_addresses, at="") for one in sys.argv[1:]]))
 """
-
-
-def run_on(host: str, *command: str) -> subprocess.CompletedProcess[str]:
-    """Run a command in a new network namespace, after the shell commands in `host`."""
-    unshare = [require_program("unshare"), "--net", "--mount"]
-    require_program("ip")
-    if subprocess.run([*unshare, "true"]).returncode:
-        pytest.skip("no permission to create namespaces (unshare)")
-    script = f"{SETUP}{host}\nexec {shlex.join(command)}"
-    return subprocess.run(
-        [*unshare, "sh", "-ec", script], capture_output=True, text=True, timeout=PATIENCE_S
-    )
 
 
 def results(host: str, templates: list[str], folder) -> dict[str, tuple[str, str]]:

@@ -16,7 +16,7 @@ from svcmesh.net.rpc.token_context import TOKEN
 from svcmesh.net.tls.client_ca import generate_key
 from svcmesh.store.server.duplicate_ids import ClaimNodeId
 from tests.interop.processes import PATIENCE_S, Svcmesh, killed_on_exit, wait_until
-from tests.interop.test_tls import CERTIFICATES, SVCMESH, run_tls
+from tests.interop.tls_files import CERTIFICATES, SVCMESH, run_tls
 from tests.svcmesh.net.rpc.wire import raw
 
 pytestmark = pytest.mark.interop

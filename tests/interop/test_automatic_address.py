@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from tests.interop.test_address_templates import run_on
+from tests.interop.interfaces import run_on
 
 pytestmark = pytest.mark.interop
 

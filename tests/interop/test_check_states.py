@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.interop.consul_agent import CONSUL
 from tests.interop.processes import (
     LONG_TIMEOUTS,
     PATIENCE_S,
@@ -22,7 +23,6 @@ from tests.interop.processes import (
     killed_on_exit,
     wait_until,
 )
-from tests.interop.test_consul_pool import CONSUL
 
 pytestmark = [
     pytest.mark.interop,

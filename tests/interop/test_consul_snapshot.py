@@ -7,10 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.interop.consul_agent import CONSUL, dev_server_command
+from tests.interop.init_cluster import (
+    Cluster,
+    Host,
+    cluster,  # noqa: F401 -- a fixture
+)
 from tests.interop.manual import PAGES, quoted
 from tests.interop.processes import Child, killed_on_exit, require_program, wait_until
-from tests.interop.test_consul_pool import CONSUL, dev_server_command
-from tests.interop.test_init import Cluster, Host, cluster  # noqa: F401 -- a fixture
 from tests.interop.transcript import Step, Terminal, steps
 
 pytestmark = pytest.mark.interop

@@ -8,7 +8,6 @@ import sys
 import threading
 import time
 import urllib.error
-from collections.abc import Iterator
 from http.client import HTTPException
 from pathlib import Path
 from random import Random
@@ -16,29 +15,11 @@ from random import Random
 import pytest
 
 from tests.interop.processes import PATIENCE_S, Svcmesh, require_program, running, wait_until
+from tests.interop.small_disk import small_disk
 
 pytestmark = pytest.mark.interop
 
 KILL_ROUNDS = 8
-
-
-@contextlib.contextmanager
-def small_disk(path: Path, *options: str) -> Iterator[Path]:
-    """Mount a 256 KiB file system at `path`. Skip the test unless running as root."""
-    if os.geteuid() != 0:
-        pytest.skip("needs root to mount")
-    path.mkdir()
-    mounted = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", ",".join(["size=256k", *options]), "tmpfs", str(path)],
-        capture_output=True,
-        text=True,
-    )
-    if mounted.returncode:
-        pytest.skip(f"cannot mount: {mounted.stderr}")
-    try:
-        yield path
-    finally:
-        subprocess.run(["umount", "-l", str(path)], check=True)
 
 
 def fill(path: Path) -> Path:

@@ -19,8 +19,8 @@ import pytest
 
 from dnsserver import DnsConfig, DnsServer, RecursorConfig
 from tests.dnsserver.fakes import FakeDirectory
+from tests.interop.dig import dig, wait_for_dig
 from tests.interop.processes import require_program
-from tests.interop.test_resolvers import dig, wait_for_dig
 
 pytestmark = pytest.mark.interop
 

@@ -3,7 +3,6 @@
 import os
 import subprocess
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.error import HTTPError
 
@@ -11,6 +10,7 @@ import grpc
 import pytest
 
 from tests.interop.following import MANY, Instance, assert_tracks_instances
+from tests.interop.grpc_backend import ADDRESS, Backend
 from tests.interop.manual import snippet
 from tests.interop.processes import (
     Child,
@@ -25,7 +25,6 @@ from tests.support.networks import has_ipv6
 
 pytestmark = pytest.mark.interop
 
-ADDRESS = "127.0.81.2"
 EXAMPLE = Path(__file__).parents[2] / "examples" / "grpc"
 NODE_MODULES = Path(__file__).parents[2] / ".venv" / "node_modules"
 
@@ -47,19 +46,6 @@ require('readline').createInterface({{ input: process.stdin }}).on('line', async
 }}).on('close', () => process.exit(0));
 """
 """A Node.js client that reads a number of calls from stdin and prints the distinct responses."""
-
-
-class Backend(grpc.GenericRpcHandler):
-    """A server that answers every call with its first port."""
-
-    def __init__(self, host: str = ADDRESS, ports: int = 1) -> None:
-        self.server = grpc.server(ThreadPoolExecutor(2), handlers=(self,))
-        self.ports = [self.server.add_insecure_port(f"{host}:0") for _ in range(ports)]
-        self.port = self.ports[0]
-        self.server.start()
-
-    def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler:
-        return grpc.unary_unary_rpc_method_handler(lambda request, context: b"%d" % self.port)
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 import pytest
 from cryptography import x509
 
+from tests.interop.consul_agent import Consul
 from tests.interop.processes import Svcmesh, killed_on_exit, wait_until
-from tests.interop.test_consul_pool import Consul
 
 pytestmark = pytest.mark.interop
 

@@ -5,13 +5,11 @@ import subprocess
 import sys
 import urllib.error
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from threading import Thread
-from typing import ClassVar
 
 import pytest
 
+from tests.interop.haproxy_backend import ADDRESS, Backend
 from tests.interop.manual import PAGES, snippet, snippets
 from tests.interop.processes import (
     Child,
@@ -25,7 +23,6 @@ from tests.interop.processes import (
 
 pytestmark = pytest.mark.interop
 
-ADDRESS = "127.0.43.2"
 FRONT = 8080
 
 CONFIGURATION = f"""
@@ -41,32 +38,6 @@ frontend front
     default_backend web
 {snippet("HAProxy", ADDRESS)}
 """
-
-
-class Backend:
-    """A web server that answers with its port."""
-
-    def __init__(self) -> None:
-        class Handler(BaseHTTPRequestHandler):
-            protocol_version: ClassVar[str] = "HTTP/1.0"
-
-            def do_GET(self) -> None:
-                self.send_response(200)
-                self.end_headers()
-                self.wfile.write(str(self.server.server_port).encode())
-
-            def log_message(self, format: str, *args: object) -> None:
-                """Suppress the access log."""
-
-        self.server = ThreadingHTTPServer((ADDRESS, 0), Handler)
-        self.port = self.server.server_port
-        self._thread = Thread(target=self.server.serve_forever, args=(0.01,))
-        self._thread.start()
-
-    def close(self) -> None:
-        self.server.shutdown()
-        self._thread.join()
-        self.server.server_close()
 
 
 @pytest.fixture

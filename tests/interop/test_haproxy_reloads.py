@@ -17,7 +17,7 @@ from tests.interop.processes import (
     running,
     wait_until,
 )
-from tests.interop.test_templates import ADDRESS, template
+from tests.interop.templates import ADDRESS, template
 
 pytestmark = pytest.mark.interop
 

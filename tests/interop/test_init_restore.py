@@ -12,11 +12,15 @@ import pytest
 from cli.main import main
 from svcmesh.catalog.external.set_aside import replay_copy_untrusted
 from svcmesh.lib.disk.journal import Journal
+from tests.interop.init_cluster import (
+    Cluster,
+    Host,
+    cluster,  # noqa: F401 -- a fixture
+)
+from tests.interop.init_hosts import edit_settings, stop
 from tests.interop.processes import wait_until
 from tests.interop.releases import RELEASE_1_11_3, earlier_release
-from tests.interop.test_disks import small_disk
-from tests.interop.test_init import Cluster, Host, cluster  # noqa: F401 -- a fixture
-from tests.interop.test_rebuild_secondary import edit_settings, stop
+from tests.interop.small_disk import small_disk
 
 pytestmark = pytest.mark.interop
 

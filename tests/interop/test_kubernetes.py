@@ -19,11 +19,11 @@ import pytest
 from dnslib import DNSRecord
 
 from tests.interop.browser import Browser
+from tests.interop.init_cluster import Cluster
 from tests.interop.kubernetes import ApiServer, api_server, path_of
 from tests.interop.processes import Child, Svcmesh, killed_on_exit, running, wait_until
-from tests.interop.test_init import Cluster
 from tests.support.networks import temporary_network
-from tests.svcmesh.agent.test_integrations import XdsClient
+from tests.svcmesh.agent.xds_client import XdsClient
 from tests.svcmesh.integrations.kubernetes.objects import endpoint_slice, pod, service
 
 pytestmark = pytest.mark.interop

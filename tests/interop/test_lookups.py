@@ -14,7 +14,7 @@ from tests.interop.browser import Browser
 from tests.interop.processes import PATIENCE_S, Svcmesh, running, wait_until
 from tests.interop.releases import PREVIOUS_RELEASE, earlier_release
 from tests.support.patience import until
-from tests.svcmesh.agent.test_integrations import XdsClient
+from tests.svcmesh.agent.xds_client import XdsClient
 
 pytestmark = pytest.mark.interop
 

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.machines import SYSTEMD, Machine, boot_machine
+from tests.interop.package_hosts import ADDRESSES, AS_ADMIN
 from tests.interop.packaged_cluster import Host, connect
 from tests.interop.processes import require_program, wait_until
 from tests.interop.releases import debian_package
@@ -20,9 +21,6 @@ from tests.support.environment import download_environment
 from tests.support.networks import temporary_network
 
 pytestmark = pytest.mark.slow
-
-ADDRESSES = {"s1": "10.52.0.1", "s2": "10.52.0.2", "s3": "10.52.0.3", "c1": "10.52.0.4"}
-AS_ADMIN = "CONSUL_HTTP_TOKEN_FILE=/etc/svcmesh.d/private/management.token"
 
 
 def resolved_package(cache: Path) -> Path:

@@ -18,10 +18,10 @@ import pytest
 from svcmesh.lib.kept_sockets import FAILED_STARTS_MAX
 from tests.interop.application import Report
 from tests.interop.machines import SYSTEMD, boot_machine
+from tests.interop.package_hosts import ADDRESSES, AS_ADMIN
 from tests.interop.packaged_cluster import Host, connect
 from tests.interop.processes import require_program, wait_until
 from tests.interop.releases import ROOT, debian_package
-from tests.interop.test_package_init import ADDRESSES, AS_ADMIN
 from tests.support.networks import temporary_network
 
 pytestmark = pytest.mark.slow

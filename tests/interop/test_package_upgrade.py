@@ -4,13 +4,10 @@ If HEAD is a patch release of that release, a rolling downgrade follows.
 Uncommitted changes are not part of the package. Packages are kept in pytest's cache directory.
 """
 
-import contextlib
 import itertools
 import subprocess
-import threading
 import time
 import urllib.error
-from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPException
 from pathlib import Path
@@ -22,6 +19,7 @@ from dnslib import EDNS0, RCODE, DNSRecord
 from tests.interop.packaged_cluster import CLIENTS, SERVERS, Host, packaged_cluster
 from tests.interop.processes import wait_until
 from tests.interop.releases import UPGRADED_RELEASE, debian_package
+from tests.interop.repetition import repeating
 
 pytestmark = pytest.mark.slow
 
@@ -84,25 +82,6 @@ def dns_problem(host: Host) -> str:
     addresses = sorted(str(record.rdata) for record in response.rr)
     is_complete = addresses == sorted((SERVERS | CLIENTS).values())
     return "" if is_complete else f"{RCODE[response.header.rcode]} {addresses}"
-
-
-@contextlib.contextmanager
-def repeating(actions: list[Callable[[], None]]) -> Iterator[None]:
-    """Call each action in a thread of its own, up to 20 times a second, until the block exits."""
-    is_over = threading.Event()
-
-    def repeat(action: Callable[[], None]) -> None:
-        while not is_over.wait(0.05):
-            action()
-
-    with ThreadPoolExecutor(len(actions)) as pool:
-        running = [pool.submit(repeat, action) for action in actions]
-        try:
-            yield
-        finally:
-            is_over.set()
-        for future in running:
-            future.result()
 
 
 def wait_for_writes(loads: list[Load]) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from svcmesh.ui.page import COMMENTS_AND_INDENTATION, FILES
 from tests.interop.processes import require_program
-from tests.svcmesh.services.checks.test_output_summary import EXAMPLES
+from tests.svcmesh.services.checks.health_responses import EXAMPLES
 
 pytestmark = pytest.mark.interop
 

@@ -11,26 +11,17 @@ from threading import Event
 import dnslib
 import pytest
 
+from tests.interop.init_cluster import (
+    SVCMESH,
+    Host,
+    cluster,  # noqa: F401 -- a fixture
+)
+from tests.interop.init_hosts import edit_settings, stop
 from tests.interop.processes import Child, killed_on_exit, wait_until
-from tests.interop.test_init import SVCMESH, Host, cluster  # noqa: F401 -- a fixture
 
 pytestmark = pytest.mark.interop
 
 FAILED = 4
-
-
-def edit_settings(host, **values):
-    file = host.etc / "svcmesh.hcl"
-    text = file.read_text()
-    for name, value in values.items():
-        text, count = re.subn(rf"(?m)^ *{name} *=.*", f"{name} = {json.dumps(value)}", text)
-        assert count == 1, f"{name} is not in {text}"
-    file.write_text(text)
-
-
-def stop(agent):
-    agent.process.terminate()
-    agent.process.wait()
 
 
 def wait_for_answer(host, name, owner):

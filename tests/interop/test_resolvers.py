@@ -16,6 +16,7 @@ from dnslib import DNSRecord
 from dnsserver import DnsConfig, DnsServer, RecursorConfig
 from tests.dnsserver import matrix
 from tests.dnsserver.fakes import FakeDirectory, decode, query
+from tests.interop.dig import dig, run, wait_for_dig
 from tests.interop.processes import PATIENCE_S, require_program
 
 pytestmark = pytest.mark.interop
@@ -53,15 +54,6 @@ async def running(
         await server.close()
 
 
-async def run(*command: str) -> str:
-    process = await asyncio.create_subprocess_exec(
-        *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
-    )
-    async with asyncio.timeout(PATIENCE_S):
-        output, _ = await process.communicate()
-    return output.decode()
-
-
 @asynccontextmanager
 async def program(*command: str) -> AsyncIterator[None]:
     process = await asyncio.create_subprocess_exec(
@@ -72,24 +64,6 @@ async def program(*command: str) -> AsyncIterator[None]:
     finally:
         process.kill()
         await process.wait()
-
-
-async def dig(address: tuple[str, int], *words: str) -> str:
-    host, port = address
-    return await run(require_program("dig"), f"@{host}", "-p", str(port), *words)
-
-
-async def wait_for_dig(pattern: str, address: tuple[str, int], *words: str) -> str:
-    """Repeat dig until its output matches `pattern`, and return the output."""
-    output = ""
-    try:
-        async with asyncio.timeout(PATIENCE_S):
-            while not re.search(pattern, output):
-                output = await dig(address, *words)
-                await asyncio.sleep(0.05)
-    except TimeoutError:
-        pytest.fail(f"not within {PATIENCE_S:.0f} s: {pattern} in\n{output}")
-    return output
 
 
 def test_dig_parses_all_responses() -> None:

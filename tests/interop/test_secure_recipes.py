@@ -12,7 +12,7 @@ from svcmesh.client import Client, Registration
 from tests.interop.manual import snippets
 from tests.interop.processes import Child, Svcmesh, fetch, killed_on_exit, wait_until
 from tests.interop.rollout import PAGE, kill_with_workers
-from tests.svcmesh.net.http.test_listeners import make_certificate
+from tests.svcmesh.net.tls.certificates import make_certificate
 
 pytestmark = pytest.mark.interop
 

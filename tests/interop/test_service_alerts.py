@@ -7,15 +7,17 @@ import subprocess
 import time
 from contextlib import suppress
 from itertools import product
+from pathlib import Path
 
 import pytest
 from dnslib import DNSRecord
 
+from tests.interop.init_cluster import SVCMESH, Host, cluster
 from tests.interop.manual import snippet, snippets
 from tests.interop.processes import Child, fetch, killed_on_exit, require_program, wait_until
 from tests.interop.rollout import PAGE
-from tests.interop.test_init import SVCMESH, Host, cluster
-from tests.interop.test_monitoring import MONITORING
+
+MONITORING = Path(__file__).parents[2] / "examples/monitoring"
 
 __all__ = ["cluster"]
 

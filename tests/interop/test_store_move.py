@@ -14,8 +14,8 @@ from uuid import uuid4
 
 import pytest
 
+from tests.interop.consul_agent import CONSUL, dev_server_command
 from tests.interop.processes import Child, Svcmesh, killed_on_exit, wait_until
-from tests.interop.test_consul_pool import CONSUL, dev_server_command
 from tests.interop.writers import Writers
 
 pytestmark = pytest.mark.interop

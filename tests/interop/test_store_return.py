@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.interop.consul_host import CONSUL, Host, http
 from tests.interop.processes import Child, Svcmesh, killed_on_exit, running, wait_until
-from tests.interop.test_from_consul import CONSUL, Host, http
 from tests.interop.writers import Writers
 
 pytestmark = pytest.mark.interop

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.interop.consul_agent import CONSUL
 from tests.interop.machines import Machine, boot_machine
 from tests.interop.processes import wait_until
-from tests.interop.test_consul_pool import CONSUL
 
 pytestmark = pytest.mark.interop
 

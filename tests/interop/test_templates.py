@@ -14,6 +14,7 @@ import pytest
 
 from svcmesh.integrations.templates.haproxy import DRAIN_S_MIN
 from tests.interop.following import assert_tracks_instances, call_web, web_servers
+from tests.interop.haproxy_backend import Backend
 from tests.interop.processes import (
     PATIENCE_S,
     Child,
@@ -24,11 +25,10 @@ from tests.interop.processes import (
     running,
     wait_until,
 )
-from tests.interop.test_haproxy import Backend
+from tests.interop.templates import ADDRESS, template
 
 pytestmark = pytest.mark.interop
 
-ADDRESS = "127.0.43.2"  # the address that `Backend` listens on
 EXAMPLES = Path(__file__).parents[2] / "examples" / "templates"
 
 
@@ -51,10 +51,6 @@ def example(name: str, folder: Path) -> Path:
     text = (EXAMPLES / name).read_text().replace("127.0.0.2", ADDRESS).replace("/tmp", str(folder))
     (folder / name).write_text(text)
     return folder / name
-
-
-def template(*flags: str) -> list[str]:
-    return [sys.executable, "-m", "svcmesh_cli", "template", f"-http-addr={ADDRESS}:8500", *flags]
 
 
 def reached(port: int) -> set[int]:

@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-import sys
 import threading
 import urllib.error
 from collections.abc import Iterator
@@ -13,6 +12,7 @@ from typing import Any
 import pytest
 
 from tests.interop.processes import PATIENCE_S, Svcmesh, require_program, running, wait_until
+from tests.interop.tls_files import CERTIFICATES, SVCMESH, run_tls
 
 pytestmark = pytest.mark.interop
 
@@ -20,26 +20,6 @@ SERVERS = ("127.0.70.2", "127.0.70.3", "127.0.70.4")
 CLIENT = "127.0.70.5"
 UNTRUSTED = "127.0.70.6"
 CONSUL = os.environ.get("CONSUL_BINARY") or shutil.which("consul")
-SVCMESH = [sys.executable, "-m", "svcmesh_cli"]
-
-CERTIFICATES = """
-ca_file = "{folder}/consul-agent-ca.pem"
-cert_file = "{folder}/dc1-{kind}-consul-0.pem"
-key_file = "{folder}/dc1-{kind}-consul-0-key.pem"
-"""
-
-
-def run_tls(program: list[str], folder: Path, *arguments: str) -> None:
-    folder.mkdir(exist_ok=True)
-    environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])}
-    subprocess.run(
-        [*program, "tls", *arguments],
-        cwd=folder,
-        env=environment,
-        check=True,
-        capture_output=True,
-        timeout=PATIENCE_S,
-    )
 
 
 def create_certificates(program: list[str], folder: Path) -> None:

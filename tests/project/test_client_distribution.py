@@ -13,7 +13,7 @@ import pytest
 from cli.errors import CommandError
 from cli.installation import require_one_release
 from tests.interop.processes import wait_until
-from tests.project.test_distributions import PIP, ROOT, run
+from tests.project.installers import PIP, ROOT, run
 
 SETTINGS = tomllib.loads((ROOT / "packaging/client/pyproject.toml").read_text())
 APPLICATION = """

@@ -5,7 +5,6 @@ These tests install the last commit, and need the package index.
 
 import json
 import re
-import subprocess
 import sys
 from pathlib import Path
 
@@ -14,21 +13,10 @@ from dnslib import DNSRecord
 
 from svcmesh import __version__
 from tests.interop.processes import Child, fetch, killed_on_exit, wait_until
-from tests.support.environment import download_environment
+from tests.project.installers import PIP, ROOT, run
 from tests.support.networks import OWN_ADDRESS
 
 pytestmark = pytest.mark.slow
-
-ROOT = Path(__file__).parents[2]
-PIP = (sys.executable, "-m", "pip")
-
-
-def run(*command: str | Path, cwd: Path) -> str:
-    done = subprocess.run(
-        command, cwd=cwd, env=download_environment(), capture_output=True, text=True
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,7 @@ from tests.dnsserver.sockets import (
 from tests.gossip.driver.pool import PATIENT, started
 from tests.support.patience import until
 from tests.svcmesh.client.fakes import FakeAgent
-from tests.svcmesh.client.test_transport import server_context
+from tests.svcmesh.client.tls import server_context
 
 uvloop = pytest.importorskip("uvloop")
 

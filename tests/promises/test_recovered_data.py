@@ -11,8 +11,8 @@ import pytest
 
 from svcmesh.store.forwarding.archive import read_archive_untrusted
 from tests.promises.recordings import extract, recordings
+from tests.promises.responses import expect
 from tests.promises.stored_data import cluster, read, snapshot_request
-from tests.promises.test_stored_data import expect
 
 
 @pytest.fixture(params=recordings("recovered.tar.gz"), ids=lambda path: path.parent.name)

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from tests.interop.processes import wait_until
 from tests.promises.recordings import extract, recordings
-from tests.promises.stored_data import LOCAL_READS, cluster, read, snapshot_request
+from tests.promises.responses import expect, extends
+from tests.promises.stored_data import LOCAL_READS, cluster, snapshot_request
 
 ARCHIVES = recordings("cluster.tar.gz")
 
@@ -15,22 +15,6 @@ ARCHIVES = recordings("cluster.tar.gz")
 def stored(request, tmp_path):
     extract(request.param, tmp_path / "stored")
     return tmp_path / "stored"
-
-
-def extends(new, old):
-    """Return whether the response `new` equals `old`, except for additional fields."""
-    if isinstance(old, dict) and isinstance(new, dict):
-        return all(key in new and extends(new[key], value) for key, value in old.items())
-    if isinstance(old, list) and isinstance(new, list):
-        return len(old) == len(new) and all(map(extends, new, old, strict=True))
-    return new == old
-
-
-def expect(agent, path, recorded):
-    wait_until(
-        lambda: extends(read(agent, path), recorded),
-        what=lambda: f"{path} on {agent.name} is {recorded}; got {read(agent, path)}",
-    )
 
 
 @pytest.mark.parametrize(

@@ -21,9 +21,9 @@ from tests.interop.machines import boot_machine
 from tests.interop.manual import block, quoted
 from tests.interop.packaged_cluster import Host, attach, connect
 from tests.interop.processes import fetch, require_program, wait_until
-from tests.interop.test_monitoring import MONITORING
 from tests.support.networks import temporary_network
 
+MONITORING = Path(__file__).parents[2] / "examples/monitoring"
 ADDRESSES = {f"s{number}": f"10.0.0.{number}" for number in (1, 2, 3, 4)}
 ADDRESSES |= {"w1": "10.0.0.7", "w2": "10.0.0.8", "lb": "10.0.0.9", "spare": "10.0.0.10"}
 ADDRESSES |= {"r1": "10.0.0.11", "r2": "10.0.0.12", "r3": "10.0.0.13", "far": "10.0.0.20"}

@@ -18,7 +18,7 @@ from tests.interop.manual import block, quoted
 from tests.interop.packaged_cluster import Host
 from tests.interop.processes import require_program, wait_until
 from tests.interop.releases import UPGRADED_RELEASE, debian_package
-from tests.interop.test_package_upgrade import repeating
+from tests.interop.repetition import repeating
 from tests.rehearsal import recovery
 from tests.rehearsal.site import HASTE, WITHIN_S, Site, secret_in, write
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.manual import PAGES
-from tests.project.test_docs import anchors
+from tests.project.page_anchors import anchors
 from tests.simulation.model.runner import run_schedule
 from tests.simulation.model.schedules import random_schedule, shrink
 

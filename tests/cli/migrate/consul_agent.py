@@ -4,7 +4,7 @@ import base64
 import json
 
 from tests.cli.conftest import StubApi
-from tests.svcmesh.migration.host.test_protections import CONSUL_1_8
+from tests.svcmesh.migration.host.running_consul import CONSUL_1_8
 
 SERVICES = {"worker-7": {"ID": "worker-7"}}
 

@@ -11,7 +11,7 @@ from cli.errors import CommandError
 from svcmesh.errors import StorageError
 from svcmesh.migration.host.handover import Handover
 from tests.cli.migrate.consul_agent import SERVICES, answer, store_event
-from tests.cli.migrate.test_status import member
+from tests.cli.migrate.helpers import member
 
 CONSUL, SVCMESH = "consul.service", "svcmesh.service"
 

@@ -4,11 +4,7 @@ import pytest
 
 from cli.commands.migrate import status as module
 from tests.cli.conftest import Run, StubApi
-
-
-def member(name: str, status: int = 1, **tags: str) -> dict[str, object]:
-    return {"Name": name, "Addr": "127.0.0.1", "Port": 8301, "Tags": tags, "Status": status}
-
+from tests.cli.migrate.helpers import member
 
 CONSUL_SERVER = member("s1", role="consul", port="8300")
 COEXISTENCE_TAGS = {

@@ -12,7 +12,7 @@ from dnsserver.directory.routes import (
     WeightedRow,
     split_weights,
 )
-from tests.dnsserver.directory.test_service_records import WEB, data
+from tests.dnsserver.directory.helpers import WEB, data
 from tests.dnsserver.fakes import Client, FakeDirectory
 
 A, B, V6, INVALID = "10.0.0.1", "10.0.0.2", "fd00::1", "not..valid"

@@ -8,6 +8,7 @@ from dnsserver.directory.node_records import meta_text
 from dnsserver.wire.addresses import preferred_address
 from dnsserver.wire.records import ANY, txt_record
 from tests.dnsserver import matrix
+from tests.dnsserver.directory.helpers import WEB, data
 from tests.dnsserver.fakes import Client, FakeDirectory, query
 
 V4, OTHER_V4, V6, HOST = "10.0.0.1", "10.0.0.2", "fd00::9", "db.example"
@@ -15,12 +16,6 @@ HEX_V4, HEX_OTHER, HEX_V6 = (
     f"{one}.addr.dc1.consul" for one in ("0a000001", "0a000002", matrix.HEX6)
 )
 HEX_BOTH = f"0a000001.addr.{matrix.HEX6}.dc1.consul"
-WEB = "web.service.consul"
-
-
-def data(records: list[str]) -> list[str]:
-    """Return the last field of each record: an address, a name or a text."""
-    return [line.split()[-1].rstrip(".") for line in records]
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from dnslib import RCODE, DNSRecord
 from dnsserver import DnsConfig, DnsServer
 from dnsserver.driver import tcp
 from dnsserver.driver.binding import bind_socket
-from tests.dnsserver.driver.test_recursion import EXAMPLE, Recursor, run, silent
+from tests.dnsserver.driver.recursors import EXAMPLE, Recursor, run, silent
 from tests.dnsserver.fakes import decode, query
 from tests.dnsserver.sockets import (
     LOOPBACK,

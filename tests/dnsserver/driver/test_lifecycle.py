@@ -7,14 +7,22 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from dnsserver import DnsBindError, DnsConfig, DnsServer, DnsServerError, RemoteQuery, ServerLimits
+from dnsserver import (
+    DnsBindError,
+    DnsConfig,
+    DnsServer,
+    DnsServerError,
+    RecursorConfig,
+    RemoteQuery,
+    ServerLimits,
+)
 from dnsserver.driver import binding
 from dnsserver.driver import server as server_module
 from dnsserver.driver.binding import ANY_PORT_ATTEMPTS, bind_pair, bind_socket, is_dual_stack
 from tests.dnsserver.fakes import NOW_UTC, FakeDirectory, decode, query
-from tests.dnsserver.lookup.test_lookup import FORWARDING
 from tests.support.virtual import in_virtual_time
 
+FORWARDING = DnsConfig(recursors=RecursorConfig(addresses=(("192.0.2.1", 53),)))
 ANY_PORT = "127.0.0.1", 0
 
 

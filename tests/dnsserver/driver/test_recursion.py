@@ -1,112 +1,29 @@
 """Forwarding of out-of-zone names and hostname targets, with fake recursors on real sockets."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
-from random import Random
 
 import pytest
-from dnslib import QTYPE, RR, DNSHeader, DNSRecord
+from dnslib import QTYPE, DNSRecord
 
 from dnsserver import DnsConfig, DnsServer, RecursorConfig
 from dnsserver.driver import recursion
 from dnsserver.driver.recursion import REPLIES_MAX
 from dnsserver.responder.pending import Forward
+from tests.dnsserver.driver.recursors import (
+    EXAMPLE,
+    LONG,
+    Recursor,
+    Respond,
+    alias_directory,
+    negative,
+    rcode,
+    records,
+    run,
+    silent,
+)
 from tests.dnsserver.fakes import Client, FakeDirectory, decode, opt_record, query
 from tests.dnsserver.sockets import ask_udp, framed, read_framed
-from tests.support.networks import OWN_ADDRESS
 from tests.support.patience import until
-
-Respond = Callable[[bytes], list[bytes]]
-"""Returns the packets that a fake recursor sends in reply to a query."""
-
-
-def records(text: str) -> Respond:
-    """Return a responder that answers every query with these zone file records."""
-
-    def respond(packet: bytes) -> list[bytes]:
-        asked = DNSRecord.parse(packet)
-        reply = asked.reply()
-        reply.add_answer(*RR.fromZone(text))
-        return [reply.pack()]
-
-    return respond
-
-
-def rcode(code: int) -> Respond:
-    def respond(packet: bytes) -> list[bytes]:
-        asked = DNSRecord.parse(packet)
-        header = DNSHeader(id=asked.header.id, qr=1, ra=1, rcode=code)
-        return [DNSRecord(header, q=asked.q).pack()]
-
-    return respond
-
-
-def silent(packet: bytes) -> list[bytes]:
-    return []
-
-
-class Recursor(asyncio.DatagramProtocol):
-    """A fake UDP and TCP recursor that sends scripted replies and records its queries."""
-
-    def __init__(self, udp: Respond, tcp: Respond | None = None) -> None:
-        self.respond_udp, self._tcp = udp, tcp or udp
-        self.asked: list[bytes] = []
-        self.sources: list[tuple[str, int]] = []
-        self.asked_tcp: list[bytes] = []
-
-    async def start(self, stack: AsyncExitStack) -> tuple[str, int]:
-        server = await asyncio.start_server(self._serve, OWN_ADDRESS, 0)
-        stack.callback(server.close)
-        address: tuple[str, int] = server.sockets[0].getsockname()
-        loop = asyncio.get_running_loop()
-        transport, _ = await loop.create_datagram_endpoint(lambda: self, local_addr=address)
-        stack.callback(transport.close)
-        self._transport = transport
-        return address
-
-    def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        self.asked.append(data)
-        self.sources.append(addr)
-        for reply in self.respond_udp(data):
-            self._transport.sendto(reply, addr)
-
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        packet = await read_framed(reader)
-        self.asked_tcp.append(packet)
-        for reply in self._tcp(packet):
-            writer.write(framed(reply))
-        writer.close()
-
-
-def run(
-    scenario: Callable[[DnsServer, tuple[str, int]], Awaitable[None]],
-    *recursors: Recursor,
-    directory: FakeDirectory | None = None,
-    timeout_s: float = 5.0,
-    queries_max: int = 512,
-    has_cache: bool = False,
-    service_ttl_s: int = 0,
-) -> None:
-    async def main() -> None:
-        async with AsyncExitStack() as stack:
-            addresses = tuple([await recursor.start(stack) for recursor in recursors])
-            config = DnsConfig(
-                recursors=RecursorConfig(
-                    addresses=addresses, timeout_s=timeout_s, queries_max=queries_max
-                ),
-                enable_recursor_cache=has_cache,
-                service_ttl_s={"*": service_ttl_s},
-            )
-            server = DnsServer(directory or FakeDirectory(), config, rng=Random(1))
-            await server.start([("127.0.0.1", 0)])
-            stack.push_async_callback(server.close)
-            await scenario(server, server.addresses[0])
-
-    asyncio.run(main())
-
-
-EXAMPLE = records("www.example.com. 300 A 192.0.2.1")
 
 
 def test_each_forwarded_query_has_a_random_id_and_port() -> None:
@@ -279,9 +196,6 @@ def test_queries_above_the_limit_fail_immediately() -> None:
     run(scenario, Recursor(silent), queries_max=4)
 
 
-LONG = "\n".join(f"www.example.com. 300 A 192.0.2.{number}" for number in range(1, 61))
-
-
 def truncated_reply(packet: bytes) -> list[bytes]:
     asked = DNSRecord.parse(packet)
     reply = asked.reply()
@@ -326,14 +240,6 @@ def test_reply_above_client_size_limit_is_truncated() -> None:
         assert (seen.answer, "tc" in seen.flags, seen.size) == ([], True, 33)
 
     run(scenario, Recursor(records(LONG)))
-
-
-def alias_directory() -> FakeDirectory:
-    directory = FakeDirectory()
-    node = directory.add_node("n1", "10.0.0.1")
-    directory.add_instance(node, "db", 5432, address="db.example.com")
-    directory.add_node("ext", "host.example.com")
-    return directory
 
 
 CHAIN = records("db.example.com. 60 CNAME x.example.net.\nx.example.net. 30 A 192.0.2.7")
@@ -447,17 +353,6 @@ def test_forwarding_loop_is_bounded_and_reported_until_fixed(
         await until(lambda: not server.recursor_failures)
 
     run(scenario, recursor, timeout_s=1.0)
-
-
-def negative(code: int) -> Respond:
-    def respond(packet: bytes) -> list[bytes]:
-        reply = DNSRecord.parse(rcode(code)(packet)[0])
-        reply.add_auth(
-            *RR.fromZone("example.com. 300 SOA ns.example.com. h.example.com. 1 2 3 4 200")
-        )
-        return [reply.pack()]
-
-    return respond
 
 
 @pytest.mark.parametrize(

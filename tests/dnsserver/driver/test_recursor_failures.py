@@ -13,8 +13,7 @@ from dnsserver.driver import recursion
 from dnsserver.lookup.message import SizeLimit
 from dnsserver.responder.pending import Forward
 from dnsserver.wire.query import decode_query_untrusted
-from tests.dnsserver.driver.test_recursion import EXAMPLE, Respond, rcode, records, silent
-from tests.dnsserver.driver.test_recursor_limits import Forwarder
+from tests.dnsserver.driver.recursors import EXAMPLE, Forwarder, Respond, rcode, records, silent
 from tests.dnsserver.fakes import decode, query
 from tests.dnsserver.sockets import framed
 from tests.support.virtual import in_virtual_time

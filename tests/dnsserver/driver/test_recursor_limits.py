@@ -2,52 +2,24 @@
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
-from random import Random
 
 import pytest
 from dnslib import DNSRecord
 
-from dnsserver import DnsConfig, DnsCounters, RecursorConfig, Responder
+from dnsserver import RecursorConfig
 from dnsserver.driver import recursion
-from dnsserver.driver.deferred import DeferredResolver
-from dnsserver.driver.recursion import DUPLICATES_MAX, Recursors
+from dnsserver.driver.recursion import DUPLICATES_MAX
 from dnsserver.driver.slots import EvictedError, Slots
-from tests.dnsserver.driver.test_recursion import (
+from tests.dnsserver.driver.recursors import (
     EXAMPLE,
+    Forwarder,
     Recursor,
-    alias_directory,
     records,
     silent,
 )
-from tests.dnsserver.fakes import Seen, decode, query
 from tests.support.patience import until
 
 NEVER_S = 3600.0
-
-
-class Forwarder:
-    """Resolves queries without a listener, so that none is lost and each has a task."""
-
-    def __init__(self, config: RecursorConfig) -> None:
-        self.counters, self.directory = DnsCounters(), alias_directory()
-        self.recursors = Recursors(config, self.counters, Random(1))
-        self.recursors.reset_cache(is_enabled=True)
-        self._responder = Responder(
-            self.directory, DnsConfig(recursors=config), self.counters, Random(1), self.recursors
-        )
-        self._deferred = DeferredResolver()
-        self._deferred.configure(self._responder, self.recursors)
-
-    def ask(self, name: str, type_: str | int = "A") -> asyncio.Task[Seen]:
-        async def resolve() -> Seen:
-            pending = self._responder.respond_udp(query(name, type_), 0.0)
-            return decode(await self._deferred.finish(pending))
-
-        return self._deferred.start(resolve())
-
-    async def close(self) -> None:
-        await self._deferred.close()
-        self.recursors.close()
 
 
 @asynccontextmanager

@@ -7,7 +7,7 @@ import pytest
 
 from dnsserver import ServerLimits
 from dnsserver.driver import tcp
-from tests.dnsserver.driver.test_tcp import FAR, UNTIMED, WEB, FakeTransport, Harness
+from tests.dnsserver.driver.connections import FAR, UNTIMED, WEB, FakeTransport, Harness
 from tests.dnsserver.sockets import framed
 from tests.support.virtual import in_virtual_time
 

@@ -19,7 +19,7 @@ from dnsserver.lookup.message import (
 from dnsserver.wire.query import decode_query_untrusted
 from dnsserver.wire.records import CNAME, NOERROR, QNAME_POINTER, address_record, record, txt_record
 from tests.dnsserver.fakes import Client, FakeDirectory, Seen, decode, opt_record, query, wire_name
-from tests.dnsserver.responder.test_replies import SUBNET
+from tests.dnsserver.responder.edns import SUBNET
 
 WEB, TARGET = "web.service.consul", wire_name("db.example")
 LONG = ".".join(["x" * 57] * 4)

@@ -7,7 +7,7 @@ import pytest
 from dnslib import DNSRecord
 
 from dnsserver.driver.clock import ElapsedClock
-from tests.dnsserver.driver.test_recursion import (
+from tests.dnsserver.driver.recursors import (
     EXAMPLE,
     LONG,
     Recursor,
@@ -17,8 +17,8 @@ from tests.dnsserver.driver.test_recursion import (
     run,
 )
 from tests.dnsserver.fakes import decode, opt_record, query
-from tests.dnsserver.responder.test_recursor_cache import CacheableDirectory
-from tests.dnsserver.responder.test_replies import SUBNET, with_opt
+from tests.dnsserver.responder.cacheable_directory import CacheableDirectory
+from tests.dnsserver.responder.edns import SUBNET, with_opt
 from tests.dnsserver.sockets import ask_udp
 
 NAME = "www.example.com"

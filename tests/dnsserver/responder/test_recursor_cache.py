@@ -11,7 +11,6 @@ from dnslib import RR, DNSRecord
 from dnsserver import DnsServer
 from dnsserver.config import DnsConfig, RecursorConfig
 from dnsserver.counters import DnsCounters
-from dnsserver.directory.instances import CacheValidity
 from dnsserver.responder import recursor_cache
 from dnsserver.responder import responder as responder_module
 from dnsserver.responder.pending import CachedRecursors, Resolution
@@ -19,11 +18,11 @@ from dnsserver.responder.recursor_cache import RecursorCache, cache_key
 from dnsserver.responder.recursor_reply import read_reply_untrusted
 from dnsserver.responder.responder import Responder
 from dnsserver.wire.query import decode_query_untrusted
-from tests.dnsserver.driver.test_recursion import EXAMPLE, Recursor, negative, run
+from tests.dnsserver.driver.recursors import EXAMPLE, Recursor, negative, run
 from tests.dnsserver.fakes import FakeDirectory, Seen, decode, opt_record, query
+from tests.dnsserver.responder.cacheable_directory import NAME, CacheableDirectory
 from tests.dnsserver.sockets import ask_udp, framed, read_framed
 
-NAME = "www.example.com"
 WWW = query(NAME)
 ADDRESS = f"{NAME}. 300 A 192.0.2.1"
 ALIAS = f"{NAME}. 300 CNAME other.example.com."
@@ -277,18 +276,6 @@ def test_registered_address_takes_precedence_over_its_cached_reverse_name() -> N
         assert decode(response).rcode == "NOERROR"
 
     run(scenario, Recursor(negative(3)), directory=directory, has_cache=True)
-
-
-class CacheableDirectory(FakeDirectory):
-    """Has the node `db`, whose address is a host name, and lets its responses be cached."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.add_node("db", NAME)
-        self.stamp = CacheValidity()
-
-    def node_stamp(self, name: str) -> CacheValidity:
-        return self.stamp
 
 
 def test_cached_cname_response_follows_the_directory_and_the_recursor_cache() -> None:

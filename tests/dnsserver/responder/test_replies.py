@@ -21,8 +21,9 @@ from dnsserver.wire.labels import NAME_BYTES_MAX
 from dnsserver.wire.query import decode_query_untrusted
 from dnsserver.wire.records import AAAA, CNAME, SOA, TXT, A, address_record, record
 from tests.dnsserver.fakes import decode, opt_record, query, wire_name
-from tests.dnsserver.test_config import LONGEST_NAME
+from tests.dnsserver.responder.edns import SUBNET, with_opt
 
+LONGEST_NAME = ".".join(["a" * 63] * 3 + ["a" * 61])
 ASKED = query("www.example.com")
 QUESTION = ASKED[12:]
 ANSWERS = """
@@ -98,10 +99,6 @@ def relayed(packet: bytes, asked: bytes = ASKED) -> bytes:
     return read(packet, asked).encode(decode_query_untrusted(asked))
 
 
-def with_opt(packet: bytes, opt: bytes) -> bytes:
-    return packet[:11] + bytes((packet[11] + 1,)) + packet[12:] + opt
-
-
 def test_reply_must_match_id_and_question() -> None:
     real = reply(ANSWERS)
     assert read(real) is not None
@@ -153,9 +150,6 @@ def test_records_after_the_opt_record_are_dropped() -> None:
 @pytest.mark.parametrize(("flags", "expected"), [(b"\x85\0", "qr rd ra"), (b"\x81\0", "qr rd")])
 def test_recursion_available_replaces_authoritative_answer(flags: bytes, expected: str) -> None:
     assert decode(relayed(ASKED[:2] + flags + ASKED[4:])).flags == expected
-
-
-SUBNET = b"\0\x08\0\7\0\1\x18\0\x0a\1\2"
 
 
 @pytest.mark.parametrize(

@@ -5,17 +5,18 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from dnsserver import DnsConfig, DnsCounters, Responder
+from dnsserver import DnsConfig, DnsCounters, RecursorConfig, Responder
 from dnsserver.directory.routes import Route, RouteTarget
 from dnsserver.responder import responder
 from dnsserver.responder.pending import Forward, Resolution, Resolve
 from dnsserver.wire.records import NOERROR, NXDOMAIN
 from tests.dnsserver import matrix
-from tests.dnsserver.driver.test_recursion import alias_directory
+from tests.dnsserver.driver.recursors import alias_directory
 from tests.dnsserver.fakes import NOW_UTC, Client, decode, opt_record, query, wire_name
-from tests.dnsserver.lookup.test_lookup import FORWARDING
-from tests.dnsserver.responder.test_cache import WEB, directory_with
-from tests.dnsserver.responder.test_replies import SUBNET
+from tests.dnsserver.responder.edns import SUBNET
+from tests.dnsserver.responder.pooled_directory import WEB, directory_with
+
+FORWARDING = DnsConfig(recursors=RecursorConfig(addresses=(("192.0.2.1", 53),)))
 
 
 def misses(packets: list[bytes], *, is_tcp: bool = False, instances: int = 1) -> list[int]:

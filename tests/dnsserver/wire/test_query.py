@@ -5,7 +5,7 @@ import pytest
 from dnsserver.errors import QueryRejectedError
 from dnsserver.wire.query import QUERY_BYTES_MAX, decode_query_untrusted
 from tests.dnsserver.fakes import opt_record, query, wire_name
-from tests.dnsserver.responder.test_replies import SUBNET
+from tests.dnsserver.responder.edns import SUBNET
 
 EMPTY_CAA = b"\1\1\0\1" + bytes(6)
 """A record without its owner name."""

@@ -21,8 +21,8 @@ from tests.gossip.machines import (
     of_type,
     user,
 )
-from tests.gossip.serf.test_members import broadcasts, give_state, state_of
-from tests.gossip.serf.test_message_handler import event, query
+from tests.gossip.serf.messages import event, query
+from tests.gossip.serf.serf_state import broadcasts, give_state, state_of
 
 IMPLAUSIBLE = 2**40
 RESTORED = LamportTimes(3, 4, 5)

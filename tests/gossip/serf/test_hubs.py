@@ -20,7 +20,7 @@ from tests.gossip.machines import (
     suspect,
     user,
 )
-from tests.gossip.serf.test_queries import ACK, query, serf_sent
+from tests.gossip.serf.queries import ACK, query, serf_sent
 from tests.gossip.swim.hubs.bench import TAGS, is_hub, recipients
 
 

@@ -30,9 +30,9 @@ from tests.gossip.machines import (
     sent,
     user,
 )
-from tests.gossip.serf.test_members import broadcasts
-from tests.gossip.serf.test_message_handler import event
-from tests.gossip.serf.test_queries import ACK, answers_sent, query, received, serf_sent
+from tests.gossip.serf.messages import event
+from tests.gossip.serf.queries import ACK, answers_sent, query, received, serf_sent
+from tests.gossip.serf.serf_state import broadcasts
 
 RESPONSE = encode_serf(QueryResponse(5, 77, ME, 0, b"low"))
 RELAYED = encode_serf(Relay(address(1).packed, 7946, "m1", RESPONSE))

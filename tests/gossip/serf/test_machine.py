@@ -30,7 +30,7 @@ from tests.gossip.machines import (
     of_type,
     ping,
 )
-from tests.gossip.serf.test_members import broadcasts
+from tests.gossip.serf.serf_state import broadcasts
 
 ELSEWHERE = ORIGIN._replace(height=0.5)
 

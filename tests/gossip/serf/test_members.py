@@ -22,7 +22,6 @@ from gossip.wire.messages import (
     JoinIntent,
     LeaveIntent,
     PushPull,
-    SerfMessage,
     SerfState,
     UserMessage,
 )
@@ -44,31 +43,12 @@ from tests.gossip.machines import (
     sent,
     user,
 )
+from tests.gossip.serf.serf_state import broadcasts, give_state, state_of
 
 
 def status(bench: Bench, number: int) -> MemberStatus | None:
     member = bench.machine.member(name(number))
     return None if member is None else member.status
-
-
-def state_of(bench: Bench) -> SerfState:
-    """Return the Serf state in the bench's push/pull reply."""
-    state = decode_serf_untrusted(bench.exchange(PushPull(False, ())).user_state)
-    assert isinstance(state, SerfState)
-    return state
-
-
-def give_state(bench: Bench, state: SerfState) -> None:
-    _, effects = bench.machine.handle_push_pull(
-        PushPull(False, (), encode_serf(state)), source=NON_MEMBER, now=bench.now
-    )
-    bench.record(effects)
-
-
-def broadcasts(bench: Bench, duration_s: float = 0.3) -> list[SerfMessage]:
-    """Return the Serf messages gossiped in the next `duration_s`."""
-    found = of_type(UserMessage, messages(bench.run_for(duration_s)))
-    return [decode_serf_untrusted(each.payload) for each in found]
 
 
 def reaped_names(effects: Iterable[Effect]) -> list[str]:

@@ -6,11 +6,9 @@ from gossip.serf.events import UserPayloadReceived
 from gossip.types import LamportTime
 from gossip.wire.messages import (
     PushPull,
-    Query,
     QueryResponse,
     Relay,
     SerfState,
-    UserEvent,
     UserEventEntry,
     UserEventSlot,
     UserMessage,
@@ -28,23 +26,8 @@ from tests.gossip.machines import (
     sent,
     user,
 )
-from tests.gossip.serf.test_members import broadcasts, give_state, state_of
-
-
-def event(ltime: int, what: str = "deploy", payload: bytes = b"v1") -> UserEvent:
-    return UserEvent(LamportTime(ltime), what, payload, False)
-
-
-def query(ltime: int, number: int = 1, flags: int = 0) -> Query:
-    return Query(
-        LamportTime(ltime), number, address(1).packed, 7946, name(1), (), flags, 0, 10**9, "q", b""
-    )
-
-
-def quiet_bench() -> Bench:
-    bench = Bench(members=3)
-    bench.run_for(5)
-    return bench
+from tests.gossip.serf.messages import event, query, quiet_bench
+from tests.gossip.serf.serf_state import broadcasts, give_state, state_of
 
 
 class TestUserEvents:

@@ -36,7 +36,6 @@ from gossip.wire.messages import (
     Query,
     QueryResponse,
     Relay,
-    SerfMessage,
     TagFilter,
     UserMessage,
 )
@@ -54,65 +53,17 @@ from tests.gossip.machines import (
     drop_reasons,
     name,
     of_type,
-    sent,
     user,
 )
-from tests.gossip.serf.test_members import broadcasts
+from tests.gossip.serf.queries import ACK, answers_sent, query, received, serf_sent
+from tests.gossip.serf.serf_state import broadcasts
 from tests.svcmesh.simulate.pools import Pool, events_of
-
-ACK, NO_REBROADCAST = 1, 2
-
-
-def query(
-    what: str = "load",
-    *,
-    ltime: int = 5,
-    flags: int = 0,
-    filters: Sequence[bytes] = (),
-    relay_factor: int = 0,
-    payload: bytes = b"",
-    requester: Address | None = None,
-    timeout_s: float = 10.0,
-) -> Query:
-    where = requester or address(1)
-    return Query(
-        ltime=LamportTime(ltime),
-        id=77,
-        addr=where.packed,
-        port=where.port,
-        source_node=name(1),
-        filters=tuple(filters),
-        flags=flags,
-        relay_factor=relay_factor,
-        timeout_ns=int(timeout_s * 1e9),
-        name=what,
-        payload=payload,
-    )
 
 
 def quiet_bench(**extra: object) -> Bench:
     bench = Bench(members=3, tags={"role": "db", "zone": "eu-1"}, **extra)
     bench.run_for(5)
     return bench
-
-
-def received(bench: Bench) -> list[IncomingQuery]:
-    return [event.query for event in of_type(QueryReceived, bench.effects)]
-
-
-def serf_sent(effects: Sequence[Effect]) -> list[tuple[Address, SerfMessage]]:
-    return [
-        (packet.to, decode_serf_untrusted(message.payload))
-        for packet in sent(effects)
-        for message in packet.messages
-        if isinstance(message, UserMessage)
-    ]
-
-
-def answers_sent(effects: Sequence[Effect]) -> list[tuple[Address, QueryResponse]]:
-    return [
-        (to, message) for to, message in serf_sent(effects) if isinstance(message, QueryResponse)
-    ]
 
 
 def response(to: QueryId, member: int, payload: bytes = b"", flags: int = 0) -> UserMessage:

@@ -9,8 +9,8 @@ from gossip.serf.events import UserEventReceived
 from gossip.types import LamportTime
 from gossip.wire.messages import UserEvent
 from tests.gossip.machines import Bench, of_type, user
-from tests.gossip.serf.test_members import broadcasts, give_state, state_of
-from tests.gossip.serf.test_message_handler import event, quiet_bench
+from tests.gossip.serf.messages import event, quiet_bench
+from tests.gossip.serf.serf_state import broadcasts, give_state, state_of
 from tests.svcmesh.simulate.pools import Pool, events_of
 
 

@@ -13,7 +13,7 @@ from typing import Any
 from tests.interop.bad_network.network import Host
 from tests.interop.processes import Svcmesh, wait_until
 from tests.interop.sandbox import DEFAULT_DENY, MANAGEMENT_TOKEN, create_token
-from tests.interop.test_tls import SVCMESH, run_tls
+from tests.interop.tls_files import SVCMESH, run_tls
 
 DATACENTERS = ("dc1", "dc2")
 HOSTS = [

@@ -1,14 +1,16 @@
 """Abandoned writes that are dropped, or whose agent stops. See also `test_whole_writes.py`."""
 
-from base64 import b64encode
-
 import pytest
 
 from svcmesh.net.http.limits import SHUTDOWN_S
 from tests.simulation.model.impatience import NAME, WRITES, abandoned_effects
-
-OLD, NEW = (b64encode(letter * 32).decode() for letter in (b"a", b"b"))
-SLOW_SYNC_S = 0.2
+from tests.simulation.scenarios.abandoned_writes import (
+    NEW,
+    OLD,
+    SLOW_SYNC_S,
+    advance_until,
+    applied_index,
+)
 
 
 def abandon_at_first_disk_write(cluster, node, method, path, body=None):
@@ -52,15 +54,6 @@ def test_restore_is_dropped_during_its_upload_and_can_be_repeated(cluster):
     assert "snapshot restore: ended without restoring anything" in str(cluster.log.lines)
     s1.put("snapshot", snapshot)
     assert s1.get("kv/a?raw") == 1
-
-
-def advance_until(cluster, condition):
-    """Wait for `condition` in steps that are much shorter than a write to the slow disk."""
-    assert any(condition() for _ in cluster.during(30, every_s=SLOW_SYNC_S / 20))
-
-
-def applied_index(server):
-    return server.get("agent/self")["Stats"]["raft"]["applied_index"]
 
 
 def test_restore_that_waits_for_a_leader_is_dropped(cluster):

@@ -10,16 +10,9 @@ from tests.simulation.cluster import GOSSIP, RPC
 from tests.simulation.kernel.network import UDP, network
 from tests.simulation.ordering.steps import Steps, create_indexes
 from tests.simulation.ordering.traffic import is_confirmed
+from tests.simulation.scenarios.confirmed_reads import READ, timed
 
 slow = pytest.mark.slow
-READ = "health/service/web?consistent"
-
-
-def timed(cluster, node, method, path, body=None):
-    """Return whether a request was confirmed, and how long it took in tenths of a second."""
-    started_at, response = cluster.now, node.http(method, path, body)
-    assert response.status == 200
-    return is_confirmed(response), round(cluster.now - started_at, 1)
 
 
 def register(cluster, node, name):

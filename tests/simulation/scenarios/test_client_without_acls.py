@@ -3,18 +3,17 @@
 import re
 from contextlib import suppress
 
-import dnslib
 import h2.connection
 import pytest
 
 from svcmesh.acl.records import ANONYMOUS
 from svcmesh.integrations.xds.messages import ENDPOINTS, METHOD
 from svcmesh.lib.golang.protobuf import text
-from tests.simulation.clients import NXDOMAIN, SERVFAIL, Query
-from tests.simulation.kernel.network import Host
-from tests.simulation.kernel.sockets import TcpSocket, UdpSocket
+from tests.simulation.clients import NXDOMAIN, SERVFAIL
+from tests.simulation.eureka import EurekaRequest
+from tests.simulation.kernel.sockets import TcpSocket
 from tests.simulation.scenarios.acl_settings import ROOT, acl, enforce
-from tests.simulation.scenarios.test_eureka_failover import EurekaRequest
+from tests.simulation.scenarios.recursor import Recursor
 
 pytestmark = pytest.mark.slow
 
@@ -78,29 +77,6 @@ class Subscription:
         events = self._h2.receive_data(self._socket.recv(2**20))
         data = b"".join(getattr(event, "data", b"") for event in events)
         return data, dict(field for event in events for field in getattr(event, "headers", ()))
-
-
-class Recursor:
-    """A DNS server that calls every address `outside.example`."""
-
-    IP = "10.1.9.1"
-    ANSWER = ("NOERROR", ["outside.example."])
-
-    def __init__(self, cluster):
-        self._cluster, self._socket = cluster, UdpSocket(host=Host("r1", "dc1", self.IP))
-        self._socket.bind(("0.0.0.0", 53))
-
-    def reverse_lookup(self, agent, address):
-        """Return the agent's answer for an address, and respond if the agent asks this server."""
-        name = ".".join(reversed(address.split("."))) + ".in-addr.arpa"
-        query = Query(agent, name, "PTR")
-        self._cluster.advance(0.1)
-        if self._socket.is_readable():
-            packet, source = self._socket.recvfrom(4096)
-            reply = dnslib.DNSRecord.parse(packet).reply()
-            reply.add_answer(*dnslib.RR.fromZone(f"{name} 60 PTR outside.example."))
-            self._socket.sendto(reply.pack(), source)
-        return query.wait()
 
 
 def test_client_refuses_http_requests_only_while_the_servers_enforce_deny(cluster):

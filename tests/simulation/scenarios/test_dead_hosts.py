@@ -8,7 +8,7 @@ from svcmesh.cluster.lan.member_sync import differences, sync
 from tests.simulation.kernel.network import UDP, network
 from tests.simulation.node import FAILED
 from tests.simulation.ordering.traffic import is_confirmed
-from tests.simulation.scenarios.test_catalog_order import READ, timed
+from tests.simulation.scenarios.confirmed_reads import READ, timed
 
 slow = pytest.mark.slow
 SYNC_S = 1.3 * sync.INTERVAL_S

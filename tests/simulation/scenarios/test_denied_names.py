@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulation.scenarios.test_outages import keep_asking, outages
+from tests.simulation.scenarios.outages import keep_asking, outages
 
 slow = pytest.mark.slow
 ANONYMOUS = "acl/token/00000000-0000-0000-0000-000000000002"

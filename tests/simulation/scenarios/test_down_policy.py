@@ -3,7 +3,7 @@
 import pytest
 
 from tests.simulation.clients import SERVFAIL
-from tests.simulation.scenarios.test_client_without_acls import Recursor
+from tests.simulation.scenarios.recursor import Recursor
 
 pytestmark = pytest.mark.slow
 

@@ -3,17 +3,11 @@
 import pytest
 
 from tests.simulation.eureka import EurekaRequest
+from tests.simulation.scenarios.eureka import EUREKA, statuses
 
 pytestmark = pytest.mark.slow
 
-EUREKA = {"ports": {"eureka": 8761}}
 LEASE_S = 300
-
-
-def statuses(node, path=""):
-    applications = EurekaRequest(node, "GET", path).wait().json["applications"]["application"]
-    instances = (one for app in applications for one in app["instance"])
-    return {one["ipAddr"]: one["status"] for one in instances}
 
 
 def test_instance_on_another_host_outlives_its_agent_by_one_lease(cluster):

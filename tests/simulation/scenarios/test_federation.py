@@ -7,6 +7,7 @@ import pytest
 
 from tests.simulation.clients import NXDOMAIN, SERVFAIL
 from tests.simulation.node import FAILED
+from tests.simulation.scenarios.acl_tokens import create_token, statuses
 
 
 @pytest.mark.slow
@@ -67,14 +68,6 @@ def test_prepared_query_fails_over_and_back(cluster):
         cluster.advance(3)
         assert c1.dns("web.query") == ("NOERROR", [port])
         assert {node.get("query/web/execute")["Datacenter"] for node in (s1, c1)} == {datacenter}
-
-
-def create_token(node, **fields):
-    return node.put("acl/token", {"Policies": [{"Name": "global-management"}], **fields})
-
-
-def statuses(token, *nodes, path="agent/self"):
-    return {node.http("GET", path, token=token["SecretID"]).status for node in nodes}
 
 
 @pytest.mark.slow

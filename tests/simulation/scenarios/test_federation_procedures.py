@@ -3,7 +3,7 @@
 import pytest
 
 from tests.simulation.clients import NXDOMAIN
-from tests.simulation.scenarios.test_gossip_keys import NEW, OLD, keys, rotate
+from tests.simulation.scenarios.gossip_keys import NEW, OLD, keys, rotate
 
 pytestmark = pytest.mark.slow
 

@@ -1,9 +1,8 @@
 """A server's own writes, such as creating the CA, need no extra permission from the caller."""
 
-from uuid import uuid4
-
 import pytest
 
+from tests.simulation.scenarios.acl_tokens import new_token
 from tests.simulation.security import Security
 from tests.svcmesh.api.secured import METHOD, signed
 
@@ -23,11 +22,6 @@ def start_servers(cluster):
     cluster.advance(10)
     leader = cluster.leader()
     return leader, s2 if leader is s1 else s1
-
-
-def new_token(server, rules):
-    policy = server.put("acl/policy", {"Name": str(uuid4()), "Rules": rules})
-    return server.put("acl/token", {"Policies": [{"ID": policy["ID"]}]})["SecretID"]
 
 
 def test_first_client_gets_its_certificate_from_a_follower(cluster):

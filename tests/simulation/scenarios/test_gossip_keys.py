@@ -1,20 +1,8 @@
 """docs/operate/security.md: rotating the gossip keys of the LAN and WAN pools."""
 
-from base64 import b64encode
-
 import pytest
 
-OLD, NEW, WAN = (b64encode(letter * 32).decode() for letter in (b"a", b"b", b"c"))
-
-
-def rotate(node, old, new, query=""):
-    for request, key in ((node.post, new), (node.put, new), (node.delete, old)):
-        request(f"operator/keyring{query}", {"Key": key})
-
-
-def keys(node):
-    """Return the keys of the WAN pool and those of the LAN pool."""
-    return [[*ring["Keys"]] for ring in node.get("operator/keyring")]
+from tests.simulation.scenarios.gossip_keys import NEW, OLD, WAN, keys, rotate
 
 
 def test_lan_rotation_does_not_change_a_wan_key_that_was_separated_without_a_restart(cluster):

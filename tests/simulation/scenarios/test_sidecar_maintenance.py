@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.simulation.scenarios.test_downtime import downtime
-from tests.simulation.scenarios.test_outages import keep_asking, reasons, withdrawn
+from tests.simulation.scenarios.history import downtime
+from tests.simulation.scenarios.outages import keep_asking, reasons, withdrawn
 
 SIDECAR = {"SidecarService": {"Checks": [{"Name": "alias", "AliasService": "web"}]}}
 

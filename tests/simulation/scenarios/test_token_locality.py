@@ -6,17 +6,9 @@ import pytest
 
 from svcmesh.net.rpc import RpcPool
 from svcmesh.net.rpc.token_context import TOKEN
-from tests.simulation.scenarios.test_federation import create_token, statuses
-from tests.svcmesh.api.secured import METHOD, signed
+from tests.simulation.scenarios.acl_tokens import create_token, log_in, statuses
 
 pytestmark = pytest.mark.slow
-
-
-def log_in(node, locality):
-    node.put("acl/auth-method", {**METHOD, "TokenLocality": locality})
-    rule = {"AuthMethod": "people", "BindType": "policy", "BindName": "global-management"}
-    node.put("acl/binding-rule", rule)
-    return node.post("acl/login", {"AuthMethod": "people", "BearerToken": signed(exp=4e9)})
 
 
 def test_logout_in_a_secondary_deletes_the_token_in_the_datacenter_that_owns_it(cluster):

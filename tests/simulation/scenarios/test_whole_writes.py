@@ -10,16 +10,17 @@ from typing import NamedTuple
 
 import pytest
 
+from tests.simulation.eureka import EurekaRequest
 from tests.simulation.kernel.network import SYNC_S
-from tests.simulation.scenarios.test_abandoned_writes import (
+from tests.simulation.scenarios.abandoned_writes import (
     NEW,
     OLD,
     SLOW_SYNC_S,
     advance_until,
     applied_index,
 )
-from tests.simulation.scenarios.test_eureka_failover import EUREKA, EurekaRequest, statuses
-from tests.simulation.scenarios.test_token_locality import log_in
+from tests.simulation.scenarios.acl_tokens import log_in
+from tests.simulation.scenarios.eureka import EUREKA, statuses
 
 NODE = {"Node": "db", "Address": "10.9.9.9"}
 TTL = {"TTL": "1h"}

@@ -3,7 +3,7 @@
 import pytest
 
 from svcmesh.api.why_dns import DNS_DISABLED
-from tests.simulation.scenarios.test_first_use import new_token
+from tests.simulation.scenarios.acl_tokens import new_token
 
 REMOTE = "dns/db?stored-in=dc2", "query/main?stored-in=dc2", "query/main"
 

@@ -3,8 +3,8 @@
 import pytest
 
 from tests.simulation.kernel.scheduler import scheduler
-from tests.simulation.scenarios.test_outages import EXPIRING, keep_asking, reasons, withdrawn
-from tests.simulation.scenarios.test_withdrawn_names import BLUE, act, assert_state
+from tests.simulation.scenarios.outages import EXPIRING, keep_asking, reasons, withdrawn
+from tests.simulation.scenarios.withdrawn_names import BLUE, act, assert_state
 
 slow = pytest.mark.slow
 

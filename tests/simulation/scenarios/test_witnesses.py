@@ -5,8 +5,8 @@ from functools import partial
 import pytest
 
 from svcmesh.catalog import catalog
-from tests.simulation.scenarios.test_outages import keep_asking, reasons
-from tests.simulation.scenarios.test_withdrawn_names import act, assert_state
+from tests.simulation.scenarios.outages import keep_asking, reasons
+from tests.simulation.scenarios.withdrawn_names import act, assert_state
 
 pytestmark = pytest.mark.slow
 NAME = "blue.web.service"

@@ -10,7 +10,7 @@ import pytest
 
 from svcmesh.catalog.replica.budget import limits
 from tests.simulation.kernel.network import UDP
-from tests.simulation.scenarios.test_write_loops import Loop, external, own, start, sync_job
+from tests.simulation.scenarios.write_loops import Loop, external, own, start, sync_job
 
 pytestmark = pytest.mark.slow
 

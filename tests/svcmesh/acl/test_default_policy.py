@@ -18,8 +18,8 @@ from svcmesh.store.state.acl_component import AclComponent
 from tests.support import virtual
 from tests.support.builders import new_rpc_pool
 from tests.support.patience import until
-from tests.svcmesh.acl.test_token_cache import Servers
-from tests.svcmesh.acl.test_token_replica import OTHER, SECRET, Server, new_replica
+from tests.svcmesh.acl.token_lookups import Servers
+from tests.svcmesh.acl.token_server import OTHER, SECRET, Server, new_replica
 from tests.svcmesh.agent.acl_server import ADDRESS, acl_server
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
 

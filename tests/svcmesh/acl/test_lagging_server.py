@@ -10,7 +10,7 @@ from gossip import KeyOperation
 from svcmesh.cluster.wan.pool.wan_keys import KeyChange
 from tests.support.builders import new_acl_resolver
 from tests.support.virtual import in_virtual_time
-from tests.svcmesh.acl.test_provisional_tokens import (
+from tests.svcmesh.acl.restarted_agent import (
     SECRET,
     UNRELATED,
     Write,

@@ -6,15 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from svcmesh.acl.authorizer import AccessLevel, Authorizer, Resource, Rule
-from svcmesh.acl.rules import parse_policy
+from svcmesh.acl.authorizer import Authorizer, Resource, Rule
+from tests.svcmesh.acl.authorizers import DENY, READ, WRITE, authorizer_of
 
-DENY, READ, WRITE = AccessLevel.DENY, AccessLevel.READ, AccessLevel.WRITE
 CASELESS = ["service", "node", "agent", "session", "query"]
-
-
-def authorizer_of(policy: str, default: AccessLevel = DENY) -> Authorizer:
-    return Authorizer(parse_policy(policy).rules, default=default)
 
 
 @pytest.mark.parametrize("resource", CASELESS)

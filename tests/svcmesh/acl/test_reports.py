@@ -3,13 +3,15 @@
 import asyncio
 from unittest.mock import AsyncMock, Mock
 
+from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.denials import Denials
 from svcmesh.acl.report_sync import SAVE_S
 from svcmesh.acl.reports import DenialReport, DenialReports
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from tests.support import virtual
-from tests.svcmesh.acl.test_denials import WEB
+
+WEB = RequiredAccess(Resource.SERVICE, AccessLevel.READ, "web")
 
 
 def test_denial_is_reported_and_is_loaded_after_a_restart() -> None:

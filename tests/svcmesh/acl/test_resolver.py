@@ -12,7 +12,6 @@ from svcmesh.acl.agent_tokens import AgentTokenStore, TokenKind
 from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.records import ANONYMOUS
 from svcmesh.acl.resolver import (
-    AclResolver,
     AclUnavailableError,
     ResolvedToken,
     UnknownTokenError,
@@ -23,7 +22,7 @@ from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from tests.support import virtual
 from tests.support.builders import new_acl_resolver
-from tests.svcmesh.acl.test_agent_tokens import configured, with_tokens
+from tests.svcmesh.acl.resolvers import configured, resolver_for
 from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.api.fakes import config
 from tests.svcmesh.lib.disk.faults import FullDisk
@@ -41,11 +40,6 @@ KEY = RequiredAccess(Resource.KEY, AccessLevel.READ, "k")
 AGENT = RequiredAccess(Resource.AGENT, AccessLevel.WRITE, "n1")
 OTHER_AGENT = RequiredAccess(Resource.AGENT, AccessLevel.READ, "n2")
 WATCHED = {"default": "default", "dns": "dns", "agent": "agent"}
-
-
-def resolver_for(source: Tokens, own: dict[str, str] | None = None, **options) -> AclResolver:
-    tokens = AgentTokenStore(with_tokens(**own or {}), GroupCommitter(DataDir(None)))
-    return new_acl_resolver(tokens, source, node_name="n1", **options)
 
 
 def readers(*secrets: str, slow: tuple[str, ...] = ()) -> Tokens:

@@ -17,7 +17,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import Address, ErrorCode, RpcError, RpcTimeoutError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from tests.support import virtual
-from tests.svcmesh.acl.test_agent_tokens import configured
+from tests.svcmesh.acl.resolvers import configured
 
 SERVERS = [(f"s{number}", 1) for number in range(3)]
 INTERVAL_S = 0.5

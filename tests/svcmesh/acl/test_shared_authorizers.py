@@ -12,8 +12,8 @@ from svcmesh.acl.token_cache import TokenCache, pack_rules
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.store.state.acl_component import AclComponent
-from tests.svcmesh.acl.test_token_cache import Servers, already_joined
-from tests.svcmesh.acl.test_token_replica import OTHER, SECRET, Server, new_replica
+from tests.svcmesh.acl.token_lookups import Servers, already_joined
+from tests.svcmesh.acl.token_server import OTHER, SECRET, Server, new_replica
 
 
 def may_read(authorizer):

@@ -16,12 +16,12 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.net.rpc import RpcError
 from svcmesh.store.forwarding import tokens as stored_tokens
 from tests.support.virtual import in_virtual_time
-from tests.svcmesh.acl.test_token_replica import SECRET, Server, may_read, new_replica, own_tokens
-from tests.svcmesh.agent.acl.test_acl_replication import Datacenter
+from tests.svcmesh.acl.token_server import SECRET, Server, may_read, new_replica, own_tokens
+from tests.svcmesh.agent.acl.datacenter import Datacenter
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.net.rpc.wire import handler_of
 from tests.svcmesh.store.restarted import create, restarted
-from tests.svcmesh.store.state.test_acl_component import World
+from tests.svcmesh.store.state.acl_world import World
 
 HOUR_S = 3600
 

@@ -6,7 +6,7 @@ from svcmesh.acl.records import Token
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.lib.loop.time_slicing import TimeSlicer
-from tests.svcmesh.acl.test_token_replica import OTHER, SECRET, Server, new_replica, packed_update
+from tests.svcmesh.acl.token_server import OTHER, SECRET, Server, new_replica, packed_update
 from tests.svcmesh.net.rpc.wire import handler_of
 
 

@@ -9,10 +9,9 @@ import aiohttp
 
 from svcmesh.agent.agent import Agent
 from svcmesh.config import load_config
-from svcmesh.integrations.xds.messages import ENDPOINTS, METHOD
 from svcmesh.lib.disk.data_dir import DataDir
-from svcmesh.lib.golang.protobuf import text
 from tests.support.networks import OWN_ADDRESS as ADDRESS
+from tests.svcmesh.agent.xds_client import XdsClient
 from tests.svcmesh.integrations.docker.fake_docker import Docker, container
 
 AGENT = f"http://{ADDRESS}:8500/v1"
@@ -24,28 +23,6 @@ async def until(condition: Callable[[], Awaitable[bool]]) -> None:
     async with asyncio.timeout(30):
         while not await condition():  # noqa: ASYNC110 -- polls an external state
             await asyncio.sleep(0.05)
-
-
-class XdsClient(asyncio.Protocol):
-    """Subscribes to services and accumulates all received bytes."""
-
-    def __init__(self, *services: str) -> None:
-        import h2.connection
-
-        request = b"".join(text(3, one) for one in services) + text(4, ENDPOINTS)
-        self._h2 = h2.connection.H2Connection()
-        self._h2.initiate_connection()
-        names = {":method": "POST", ":scheme": "http", ":path": METHOD, ":authority": "a"}
-        self._h2.send_headers(1, [*names.items()])
-        self._h2.send_data(1, b"\0" + len(request).to_bytes(4, "big") + request)
-        self.received = b""
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        transport.write(self._h2.data_to_send())
-
-    def data_received(self, data: bytes) -> None:
-        self.received += data
 
 
 async def test_service_registered_through_any_api_is_visible_through_all(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ from tests.svcmesh.api.client import Client
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
 from tests.svcmesh.net.rpc.wire import on_the_wire
-from tests.svcmesh.store.forwarding.test_hung_server import SERVERS
+from tests.svcmesh.store.forwarding.known_servers import SERVERS
 
 
 async def test_key_is_not_written_again(client: Client, agent: FakeAgent) -> None:

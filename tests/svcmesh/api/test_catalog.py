@@ -5,10 +5,11 @@ from urllib.parse import quote
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.catalog.records import NodeId, NodeRecord, ServiceRecord, TaggedAddress
-from svcmesh.catalog.replica.changes import ExternalNode, NodeHealthChanged, OwnNode
+from svcmesh.catalog.records import NodeId, ServiceRecord, TaggedAddress
+from svcmesh.catalog.replica.changes import NodeHealthChanged, OwnNode
 from svcmesh.cluster.wan.summaries.listing import DatacenterCount, GlobalService
 from svcmesh.cluster.wan.topology import DcPlace
+from tests.svcmesh.api.catalogs import with_externals
 from tests.svcmesh.api.client import Client, serving, waiting
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent
 
@@ -18,15 +19,6 @@ WEB = ServiceRecord(id="web-1", name="web", tags=("a", "b"), port=80, address="1
 def with_web(record: ServiceRecord = WEB) -> FakeAgent:
     agent = FakeAgent()
     agent.change(OwnNode(NodeId(NODE_ID)), record)
-    return agent
-
-
-def with_externals(*names: str) -> FakeAgent:
-    agent = FakeAgent()
-    for name in names:
-        record = NodeRecord(name=name, address="10.1.0.1", datacenter="dc1", meta={"rack": name})
-        agent.change(ExternalNode(name), record)
-        agent.change(ExternalNode(name), ServiceRecord(id="db", name="db", tags=(name,)))
     return agent
 
 

@@ -6,9 +6,9 @@ import pytest
 from svcmesh.catalog.records import CheckRecord, Kind, Locality, NodeId, NodeRecord
 from svcmesh.catalog.replica.changes import ExternalNode, NodeHealthChanged
 from svcmesh.errors import NameReservedError
+from tests.svcmesh.api.catalogs import with_externals
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import NODE_ID, FakeAgent
-from tests.svcmesh.api.test_catalog import with_externals
 
 
 async def test_registering_an_external_node_with_service_and_check_shows_all_three(

@@ -10,13 +10,13 @@ from svcmesh.catalog.records import Kind, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.lib.golang.formats import format_rfc3339
-from svcmesh.mesh.records import Intention, key_of, pack_records
 from svcmesh.store.results import NoLeaderError, StoreError
 from svcmesh.store.state import encode_command
-from svcmesh.store.state.commands import KvSet, MeshChange
+from svcmesh.store.state.commands import KvSet
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import Client, serving, waiting
 from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.api.intentions import set_intention
 
 HISTORY = "/v1/agent/history"
 K = ChangeKind
@@ -192,15 +192,6 @@ async def test_blocking_query_ignores_unreadable_changes(
         write(agent, "a/2")
         (line, *_) = (await task).json["Changes"]
         assert (line["About"], line["Count"]) == ("keys", 2)
-
-
-def set_intention(agent: FakeAgent, action: str, source: str = "web", target: str = "db") -> None:
-    """Write an intention, or delete it if `action` is empty."""
-    intention = Intention(f"{source}-{target}", source, target, action, "audit")
-    body = [pack_records([intention] if action else []), [] if action else [key_of(intention)], []]
-    state, wall_ms = agent.store.state, int(time.time() * 1000)
-    command = encode_command(MeshChange(*body), wall_ms=wall_ms, accessor="ci")
-    assert state.apply(state.index + 1, command)[0] == "ok"
 
 
 async def test_intention_changes_have_both_actions_and_survive_a_snapshot(

@@ -4,21 +4,10 @@ from urllib.parse import quote
 
 import pytest
 
-from svcmesh.catalog.records import CheckRecord, MeshServiceRecord, NodeRecord, ServiceRecord
+from svcmesh.catalog.records import CheckRecord, MeshServiceRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
+from tests.svcmesh.api.catalogs import with_web
 from tests.svcmesh.api.client import Client, serving
-from tests.svcmesh.api.fakes import FakeAgent
-
-
-def with_web() -> FakeAgent:
-    agent = FakeAgent()
-    owner = ExternalNode("fx")
-    agent.change(owner, NodeRecord(name="fx", address="10.1.1.1", datacenter="dc1"))
-    agent.change(owner, ServiceRecord(id="s1", name="web", tags=("x", "y")))
-    agent.change(owner, ServiceRecord(id="s2", name="web", tags=("y", "z")))
-    agent.change(owner, CheckRecord(id="c1", name="c1", status="critical", service_id="s1"))
-    agent.change(owner, CheckRecord(id="c2", name="c2", status="passing"))
-    return agent
 
 
 async def test_service_summary_counts_node_checks_once_per_instance() -> None:

@@ -18,7 +18,7 @@ from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.api.secured import ROOT, agent_with_acls, with_tokens
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
-from tests.svcmesh.store.forwarding.test_hung_server import SERVERS
+from tests.svcmesh.store.forwarding.known_servers import SERVERS
 
 LEADER, FOLLOWER, _ = SERVERS
 REQUEST = LeaderRequest(PackedRequest("GET", "/v1/acl/policies", {}, b"", "n1", ""), hops=0)

@@ -24,8 +24,8 @@ from svcmesh.net.http.routing import RequestContext
 from svcmesh.store.state import prefixes
 from tests.support.growth import FACTOR, RATIO_MAX, TRIALS, interrupted_if_stuck
 from tests.svcmesh.api.client import all_endpoints, serving
+from tests.svcmesh.api.route_seeds import ENDLESS, SEEDS
 from tests.svcmesh.api.secured import ROOT, agent_with_acls, with_tokens
-from tests.svcmesh.api.test_fuzz_routes import ENDLESS, SEEDS
 
 CHARS = 12_000
 SUSPECT_S = 0.005

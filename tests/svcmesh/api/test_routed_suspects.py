@@ -4,9 +4,9 @@ import pytest
 
 from svcmesh.catalog.records import CheckRecord
 from svcmesh.catalog.replica.changes import ExternalNode
+from tests.svcmesh.api.catalogs import add_node
 from tests.svcmesh.api.client import waiting
-from tests.svcmesh.api.test_routing import routed
-from tests.svcmesh.api.test_why_dns import add_node
+from tests.svcmesh.api.routed import routed
 from tests.svcmesh.routing.fakes import set_policy
 
 PATH = "/v1/health/service/web"

@@ -7,10 +7,11 @@ import pytest
 from svcmesh.acl.logins import LoginConfig, LoginError, identify
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
-from tests.svcmesh.api import test_acl
+from tests.svcmesh.api import logins
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
 from tests.svcmesh.api.client import http_api, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
+from tests.svcmesh.api.secured import KEY, Caller, run_as_root, signed
 from tests.svcmesh.net.rpc.wire import handler_of
 
 
@@ -79,12 +80,12 @@ async def test_leaf_certificate_is_requested_with_the_token_that_allowed_it(
 
 
 def test_login_token_is_local_by_default() -> None:
-    async def scenario(call: test_acl.Caller) -> None:
-        await test_acl.add_auth_method(call)
-        body = {"AuthMethod": "people", "BearerToken": test_acl.signed()}
+    async def scenario(call: Caller) -> None:
+        await logins.add_auth_method(call)
+        body = {"AuthMethod": "people", "BearerToken": signed()}
         assert (await call("POST", "login", body, token="")).json["Local"] is True
 
-    test_acl.run_as_root(scenario)
+    run_as_root(scenario)
 
 
 @pytest.mark.parametrize(
@@ -99,6 +100,6 @@ def test_login_token_is_local_by_default() -> None:
 def test_jwt_must_match_the_auth_method(
     login: LoginConfig, claims: dict[str, str], error: str
 ) -> None:
-    jwt, keys = test_acl.signed(**claims), [test_acl.KEY.public_key()]
+    jwt, keys = signed(**claims), [KEY.public_key()]
     with pytest.raises(LoginError, match=error):
         identify(jwt, login, keys, now_utc=time.time())

@@ -11,7 +11,7 @@ from svcmesh.integrations.eureka.instances import Instance, Port
 from svcmesh.integrations.eureka.registry import InstanceRegistry
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as, external
 from tests.svcmesh.api.client import serving
-from tests.svcmesh.integrations.eureka.test_registry import play
+from tests.svcmesh.integrations.eureka.story import play
 
 TOKENS = {"web": "service:w:web*", "both": "service:w:web* service:w:db"}
 PROXY = {"ID": "p", "Kind": PROXY_KIND, "Port": 1, "Proxy": {"DestinationServiceName": "db"}}

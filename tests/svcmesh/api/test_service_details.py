@@ -1,8 +1,8 @@
 from svcmesh.catalog.records import Locality, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
+from tests.svcmesh.api.catalogs import with_web
 from tests.svcmesh.api.client import serving
-from tests.svcmesh.api.test_internal import with_web
 
 
 async def test_details_follow_changes_of_metadata() -> None:

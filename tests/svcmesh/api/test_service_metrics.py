@@ -13,7 +13,7 @@ from svcmesh.catalog.replica.changes import ExternalNode
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as, external
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import config
-from tests.svcmesh.api.test_problems import Story
+from tests.svcmesh.api.story import Story
 from tests.svcmesh.routing.fakes import set_policy
 
 PATH = "/v1/agent/metrics/services"

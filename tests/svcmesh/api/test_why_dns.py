@@ -19,19 +19,14 @@ from svcmesh.catalog.records import (
 from svcmesh.catalog.replica.changes import ExternalNode
 from svcmesh.routing.remote import LastKnown
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as
+from tests.svcmesh.api.catalogs import add_node
 from tests.svcmesh.api.client import Client, serving
 from tests.svcmesh.api.fakes import FakeAgent, config
-from tests.svcmesh.api.test_problems import OVERVIEW
-from tests.svcmesh.api.test_routing import add
+from tests.svcmesh.api.routed import add
+from tests.svcmesh.api.story import OVERVIEW
 from tests.svcmesh.routing.fakes import NoOtherDatacenters, set_policy
 
 SUSPECTED = "its node is suspected to have failed"
-
-
-def add_node(agent: FakeAgent, name: str, address: str, *tags: str, **fields: int) -> None:
-    """Register a node with one instance of `web`, whose ID is the node's name."""
-    agent.change(ExternalNode(name), NodeRecord(name, address, "dc1"))
-    agent.change(ExternalNode(name), ServiceRecord(name, "web", tags, 80, **fields))
 
 
 async def reasons(api: Client, path: str = "web") -> dict[str, list[str]]:

@@ -7,7 +7,7 @@ from svcmesh.api.why_former import former_instances, former_json
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.lib.loop.steps import run_to_completion
 from tests.support.builders import new_change_log
-from tests.svcmesh.acl.test_name_spellings import authorizer_of
+from tests.svcmesh.acl.authorizers import authorizer_of
 
 DEREGISTERED = Change(1.0, ChangeKind.DEREGISTERED, "n1", service="web", service_id="web")
 GONE_DURING_A_RESTART = Change(1.0, ChangeKind.TALLY, "", service="web", was_present=True)

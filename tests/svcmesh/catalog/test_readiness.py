@@ -8,6 +8,7 @@ from svcmesh.catalog.readiness import Contact, Doubt, Readiness, State
 from svcmesh.catalog.replica.repair.sync_stages import Sync
 from tests.support import virtual
 from tests.support.memory import retained_bytes
+from tests.svcmesh.catalog.helpers import readiness_in
 
 
 async def test_wait_returns_true_when_the_catalog_becomes_ready() -> None:
@@ -54,13 +55,6 @@ def test_responses_may_be_cached_unless_the_agent_is_isolated() -> None:
     for is_isolated in (False, True):
         readiness.change(Sync.COMPLETE, is_isolated=is_isolated)
         assert (readiness.doubt, readiness.is_whole) == (None, not is_isolated)
-
-
-def readiness_in(sync: Sync, contact: Contact, *, is_leader: bool = False) -> Readiness:
-    readiness = Readiness(Sync.SYNCING)
-    readiness.note_peers(are_lost=contact is Contact.ALONE, is_leader=is_leader, heard_at=0.0)
-    readiness.change(sync, is_isolated=contact is Contact.SILENT)
-    return readiness
 
 
 STATES = [

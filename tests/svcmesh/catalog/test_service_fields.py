@@ -34,7 +34,7 @@ from svcmesh.services.definitions.services import (
     parse_service_definition,
 )
 from svcmesh.store.forwarding import external_records
-from tests.svcmesh.store.forwarding.test_external_records import new_catalog
+from tests.svcmesh.store.forwarding.saved_records import new_catalog
 
 ROOT = Path(__file__).parents[3]
 RELEASE_1_11_0 = "bc8b04ee"

@@ -4,11 +4,11 @@ from textwrap import dedent
 
 import pytest
 
-from tests.svcmesh.client import test_forks
+from tests.svcmesh.client import forking
 from tests.svcmesh.client.fakes import AgentThread
 
 with_and_without_gevent = pytest.mark.parametrize(
-    "patch", ["", test_forks.PATCH], ids=["threads", "gevent"]
+    "patch", ["", forking.PATCH], ids=["threads", "gevent"]
 )
 
 HELPERS = """
@@ -91,4 +91,4 @@ def interrupt_each_step(function, check):
 
 def run(agent: AgentThread, program: str, *arguments: str, patch: str) -> None:
     """Run `program` after `HELPERS`, and require that it succeeds without any error output."""
-    test_forks.run(agent, HELPERS + dedent(program), *arguments, patch=patch)
+    forking.run(agent, HELPERS + dedent(program), *arguments, patch=patch)

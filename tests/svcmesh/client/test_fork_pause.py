@@ -5,8 +5,8 @@ from textwrap import dedent
 import pytest
 
 from tests.svcmesh.client import programs
+from tests.svcmesh.client.forking import PATCH, agent
 from tests.svcmesh.client.programs import with_and_without_gevent
-from tests.svcmesh.client.test_forks import PATCH, agent
 
 __all__ = ["agent"]
 

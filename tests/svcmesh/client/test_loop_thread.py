@@ -2,8 +2,8 @@
 
 import pytest
 
+from tests.svcmesh.client.forking import PATCH, agent
 from tests.svcmesh.client.programs import run, with_and_without_gevent
-from tests.svcmesh.client.test_forks import PATCH, agent
 
 __all__ = ["agent"]
 

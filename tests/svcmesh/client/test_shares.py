@@ -24,7 +24,7 @@ from svcmesh.client.policies import Policy
 from tests.support.patience import until
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.api.test_routing import add
+from tests.svcmesh.api.routed import add
 from tests.svcmesh.routing.fakes import delete_policy, set_policy
 
 

@@ -5,10 +5,10 @@ from textwrap import dedent
 import pytest
 
 from svcmesh.client import Registration
-from tests.svcmesh.client import test_forks
+from tests.svcmesh.client import forking
 from tests.svcmesh.client.fakes import AgentThread
-from tests.svcmesh.client.test_forks import agent as agent
-from tests.svcmesh.client.test_forks import with_and_without_gevent
+from tests.svcmesh.client.forking import agent as agent
+from tests.svcmesh.client.forking import with_and_without_gevent
 
 SERVER = """
 import logging, signal
@@ -28,7 +28,7 @@ def api(drain_s, **more):
 
 
 def run(agent: AgentThread, program: str, patch: str = "") -> None:
-    test_forks.run(agent, SERVER + dedent(program), patch=patch)
+    forking.run(agent, SERVER + dedent(program), patch=patch)
 
 
 @pytest.mark.slow

@@ -1,7 +1,6 @@
 """The client's transport: TLS, Unix sockets and ACL tokens."""
 
 import asyncio
-import ssl
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,15 +13,7 @@ from svcmesh.client.transport import Transport
 from svcmesh.net.api_connection import parse_address, resolve_api_connection
 from tests.support.patience import DEADLINE_S, until
 from tests.svcmesh.client.fakes import EAGER, FakeAgent
-from tests.svcmesh.net.http.test_listeners import make_certificate
-
-
-def server_context(directory: Path) -> ssl.SSLContext:
-    make_certificate(directory, "ca")
-    make_certificate(directory, "agent", issuer="ca")
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    context.load_cert_chain(directory / "agent.pem", directory / "agent.key")
-    return context
+from tests.svcmesh.client.tls import server_context
 
 
 @pytest.mark.parametrize(

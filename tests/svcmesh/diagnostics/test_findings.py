@@ -2,9 +2,8 @@
 
 import asyncio
 
-from svcmesh.acl.authorizer import EVERYTHING, Authorizer
+from svcmesh.acl.authorizer import EVERYTHING
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.acl.rules import parse_policy
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.diagnostics.detectors.acl import AclFacts
 from svcmesh.diagnostics.detectors.agent import AgentFacts
@@ -12,9 +11,8 @@ from svcmesh.diagnostics.detectors.store import StoreFacts
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.findings import Facts, Findings
 from svcmesh.diagnostics.member_summary import MemberSummary
-from svcmesh.diagnostics.outages import Outages
 from svcmesh.diagnostics.problems import Cause, Problem, Severity, Subject, format_problem
-from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.diagnostics.problems import no_names, no_outages, visible_problems
 from tests.svcmesh.diagnostics.world import World
 
 SERVERS = [
@@ -29,33 +27,6 @@ EVERY_SUBJECT = Facts(
     access=AclFacts(members=MEMBERS),
     agent=AgentFacts(clock_drift_s=9.0),
 )
-
-
-async def no_names() -> tuple[()]:
-    return ()
-
-
-def no_outages() -> Outages:
-    agent = FakeAgent()
-    return Outages(agent.queries.engine, agent.changes, agent.router, agent.readiness, no_names)
-
-
-def visible_problems(facts: Facts, policy: str | None = None) -> list[Problem]:
-    async def query() -> list[Problem]:
-        async def gather() -> Facts:
-            return facts
-
-        findings = Findings(
-            World().explainer,
-            lambda name, _: FailureCause(f"{name} is silent"),
-            gather,
-            failing_clients=no_names,
-            outages=no_outages(),
-        )
-        authorizer = EVERYTHING if policy is None else Authorizer(parse_policy(policy).rules)
-        return await findings.problems(ResultFilter(authorizer))
-
-    return asyncio.run(query())
 
 
 def test_outages_are_visible_to_all_and_other_problems_only_to_operators() -> None:

@@ -13,7 +13,7 @@ from svcmesh.cluster.lan.tags import OLDEST_SUPPORTED_RELEASE, is_too_old
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.findings import Facts
 from svcmesh.diagnostics.member_summary import MemberSummary
-from tests.svcmesh.diagnostics.test_findings import visible_problems
+from tests.svcmesh.diagnostics.problems import visible_problems
 
 FACTS = Facts(
     node="n1",

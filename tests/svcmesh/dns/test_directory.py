@@ -13,21 +13,17 @@ from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Reso
 from svcmesh.acl.denials import missing_rules
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import (
-    Body,
     CheckRecord,
     HealthStatus,
     Kind,
-    NodeId,
     NodeRecord,
     ServiceRecord,
     TaggedAddress,
 )
 from svcmesh.catalog.replica.changes import (
     ExternalNode,
-    NodeBound,
     NodeHealthChanged,
     NodeUnbound,
-    OwnNode,
     RecordChanged,
 )
 from svcmesh.catalog.replica.repair.sync_stages import Sync
@@ -45,24 +41,8 @@ from tests.support.builders import (
     reconfigure_directory,
 )
 from tests.svcmesh.api.acl_fakes import Tokens
+from tests.svcmesh.dns.views import WEB, A, put, view_with_web
 from tests.svcmesh.net.rpc.wire import handler_of
-
-A = NodeId("aaaaaaaa-0000-0000-0000-000000000000")
-WEB = ServiceRecord(
-    id="web-1", name="web", tags=("Blue",), port=80, weight_passing=10, weight_warning=2
-)
-
-
-def put(view: CatalogView, kind: Kind, record_id: str, body: Body) -> None:
-    view.apply(RecordChanged(OwnNode(A), kind, record_id, None, body))
-
-
-def view_with_web() -> CatalogView:
-    view = CatalogView(local_node_id=A, datacenter="DC1", index_start=1)
-    put(view, Kind.NODE, "", NodeRecord("a", "10.0.0.1", "dc1", meta={"k": "v"}))
-    put(view, Kind.SERVICE, WEB.id, WEB)
-    view.apply(NodeBound(A, "a", is_alive=True))
-    return view
 
 
 def directory(view: CatalogView, *, only_passing: bool = False, ready: bool = True) -> Directory:

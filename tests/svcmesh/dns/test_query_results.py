@@ -16,7 +16,7 @@ from svcmesh.queries.execution import QueryEngine
 from svcmesh.queries.failover import Requester
 from svcmesh.queries.result_cache import QueryResult
 from tests.support.builders import new_catalog_directory, reconfigure_directory
-from tests.svcmesh.dns.test_queries import World
+from tests.svcmesh.dns.prepared_queries import World
 from tests.svcmesh.queries.records import query_record
 
 LAN, WAN = "10.0.0.1", "192.0.2.1"

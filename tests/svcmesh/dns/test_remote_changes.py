@@ -9,7 +9,7 @@ from dnsserver import PendingLookup, ServicePool
 from svcmesh.catalog.records import HealthStatus, Kind, NodeRecord, ServiceRecord, TaggedAddress
 from svcmesh.dns.remote_codec import FoundInstances, FoundNode, digest_of
 from tests.support.virtual import in_virtual_time
-from tests.svcmesh.dns.test_remote_outages import World
+from tests.svcmesh.dns.outages import World
 
 NODE = NodeRecord("n1", "10.0.0.1", "dc2", meta={"k": "v"})
 WEB = ServiceRecord("web-1", "Web", ("Blue",), 80, weight_passing=5, weight_warning=2)

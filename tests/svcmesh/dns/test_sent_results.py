@@ -16,8 +16,8 @@ from svcmesh.net.rpc import RpcError
 from svcmesh.net.rpc.token_context import CALLER, TOKEN
 from tests.support.builders import new_remote_dns_endpoint
 from tests.support.virtual import in_virtual_time
-from tests.svcmesh.dns.test_remote import RemoteDatacenter
-from tests.svcmesh.dns.test_shared_watches import Tokens
+from tests.svcmesh.dns.remote_datacenter import RemoteDatacenter
+from tests.svcmesh.dns.tokens import Tokens
 
 
 def reader_of(node_prefix):

@@ -18,7 +18,7 @@ from svcmesh.net.rpc.token_context import TOKEN
 from tests.dnsserver.fakes import Client, wire_name
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.fakes import DEFAULT_CONFIG, config
-from tests.svcmesh.dns.test_remote import RemoteDatacenter, web
+from tests.svcmesh.dns.remote_datacenter import RemoteDatacenter, web
 from tests.svcmesh.routing.fakes import set_policy
 
 

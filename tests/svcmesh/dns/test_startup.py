@@ -23,7 +23,7 @@ from svcmesh.net.rpc.token_context import TOKEN
 from tests.dnsserver.fakes import NOW_UTC, decode, query
 from tests.support.builders import new_catalog_directory
 from tests.support.virtual import in_virtual_time
-from tests.svcmesh.dns.test_remote import A, RemoteDatacenter
+from tests.svcmesh.dns.remote_datacenter import A, RemoteDatacenter
 
 
 class Server(RemoteDatacenter):

@@ -16,7 +16,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from tests.support.builders import new_acl_resolver
 from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.api.fakes import config
-from tests.svcmesh.dns.test_remote import BLUE, A, RemoteDatacenter, cached_count, web
+from tests.svcmesh.dns.remote_datacenter import BLUE, A, RemoteDatacenter, cached_count, web
 
 
 @pytest.mark.parametrize("change", ["token is replaced", "token is deleted", "rules are removed"])

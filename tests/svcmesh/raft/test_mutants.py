@@ -26,14 +26,14 @@ from svcmesh.raft.types import (
 )
 from tests.svcmesh.raft.checkers import SafetyChecker
 from tests.svcmesh.raft.cluster import SimCluster
-from tests.svcmesh.raft.servers import SimServer
-from tests.svcmesh.raft.test_cluster_lifecycle import (
+from tests.svcmesh.raft.lifecycles import (
     away_while_it_is_named,
     first_server_founds_again,
     newcomer_stops_halfway,
     voter_without_its_disk,
 )
-from tests.svcmesh.raft.test_simulation import storm
+from tests.svcmesh.raft.servers import SimServer
+from tests.svcmesh.raft.storm import storm
 
 SEEDS = range(300)
 

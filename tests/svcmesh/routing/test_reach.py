@@ -9,7 +9,7 @@ from svcmesh.catalog.view.suspects import Suspects
 from svcmesh.routing.definition import parse_policy
 from svcmesh.routing.evaluation import Unreachable, evaluate
 from svcmesh.routing.reach import ReachEvaluator
-from tests.svcmesh.routing.test_evaluation import IN_ZONE, Source
+from tests.svcmesh.routing.scripted_source import IN_ZONE, Source
 
 REMOTE = "web.service.dc2"
 SPARES = {"Failover": ["spare", "last"]}

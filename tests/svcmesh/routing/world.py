@@ -22,7 +22,7 @@ from svcmesh.routing.remote import RemoteTargets
 from svcmesh.routing.router import UNRESTRICTED, Router
 from tests.support import virtual
 from tests.support.builders import new_catalog_directory, new_remote_names, reconfigure_directory
-from tests.svcmesh.dns.test_remote import RemoteDatacenter
+from tests.svcmesh.dns.remote_datacenter import RemoteDatacenter
 from tests.svcmesh.routing.fakes import set_policy
 
 

@@ -10,7 +10,7 @@ from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.services.create_indexes import CreateIndexes
 from svcmesh.services.persistence import REGISTRATIONS
 from svcmesh.services.publisher import LocalPublisher
-from tests.svcmesh.catalog.test_confirmation import Pair
+from tests.svcmesh.catalog.pair import Pair
 
 
 @asynccontextmanager

@@ -1,47 +1,25 @@
 """A damaged registrations journal never adds traffic, and registering again repairs it."""
 
-from contextlib import asynccontextmanager, closing
-from random import Random
+from contextlib import closing
 
 import msgspec
 import pytest
 
-from svcmesh.agent.membership.persistent_state import reserve_epoch
 from svcmesh.lib.disk.checksums import with_checksum
 from svcmesh.lib.disk.data_dir import JOURNAL, DataDir
-from svcmesh.lib.disk.group_commit import GroupCommitter
 from svcmesh.services import damage
 from svcmesh.services.definitions.services import parse_service_definition
-from svcmesh.services.local import LocalSettings
-from svcmesh.services.persistence import REGISTRATIONS, load_persisted
-from tests.support.builders import new_local_state
+from svcmesh.services.persistence import REGISTRATIONS
 from tests.support.patience import until
-from tests.svcmesh.services.world import Published, service, ttl
+from tests.svcmesh.services.damage import CONFIGURED, agent, edit
+from tests.svcmesh.services.world import service, ttl
 
-CONFIGURED = [service("db", 5432)]
 HELD = {"_damaged_registration:web", "_damaged_registration:db"}
-
-
-@asynccontextmanager
-async def agent(root, *, crashes=False):
-    with closing(DataDir(root, journaled=REGISTRATIONS)) as data_dir:
-        reserve_epoch(data_dir, wall_ms=1)
-        disk = GroupCommitter(data_dir)
-        local = new_local_state(disk, Published(), LocalSettings("n1"), rng=Random(1))
-        local.load(load_persisted(data_dir), CONFIGURED)
-        yield local
-        await local.close()
-        if not crashes:
-            await disk.close()
 
 
 def critical(local):
     table = local.running.table
     return {check_id for check_id in table if table[check_id].status == "critical"}
-
-
-def edit(root, change):
-    (root / JOURNAL).write_bytes(change((root / JOURNAL).read_bytes()))
 
 
 @pytest.mark.parametrize("crashes", [False, True])

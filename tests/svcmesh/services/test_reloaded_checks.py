@@ -6,30 +6,10 @@ from itertools import permutations
 import pytest
 
 from tests.support.virtual import in_virtual_time
+from tests.svcmesh.services.checked_service import DOWN, ROLE, TTL, UP, by_name, db, start
 from tests.svcmesh.services.checks.tables import CRITICAL, PASSING
-from tests.svcmesh.services.host import PROBE_S, defined, settle
+from tests.svcmesh.services.host import PROBE_S, settle
 from tests.svcmesh.services.world import ttl
-
-UP = {"Name": "up", "TCP": "db:1", "Interval": "5s", "SuccessBeforePassing": 3}
-DOWN = {"Name": "down", "TCP": "db:2", "Interval": "5s"}
-ROLE = UP | {"Name": "role", "Tag": "primary"}
-TTL = {"Name": "ttl", "TTL": "1m"}
-
-
-def db(*checks, **fields):
-    return defined("db", Checks=[*checks], **fields)
-
-
-def by_name(host):
-    return sorted((check.name, check.status) for check in host.checks.values())
-
-
-async def start(host, *checks):
-    """Start the agent, and wait until all probes have reached their thresholds."""
-    host.results["db:2"] = CRITICAL
-    local = host.start([db(*checks)])
-    await sleep(20)
-    return local
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from svcmesh.services import local as local_module
 from svcmesh.services.definitions.services import ServiceDefinition
 from svcmesh.services.persistence import load_persisted
 from tests.support.patience import until
-from tests.svcmesh.services.test_damage import agent, edit
+from tests.svcmesh.services.damage import agent, edit
 from tests.svcmesh.services.world import persisted_check_ids, play, ttl
 
 CHECK = "_service_maintenance:i1"

@@ -11,9 +11,9 @@ from svcmesh.services.persistence import last_state_plan
 from svcmesh.services.probes.http import HttpProbe
 from svcmesh.services.saved_results import source_digest
 from tests.support.virtual import in_virtual_time
+from tests.svcmesh.services.checked_service import DOWN, ROLE, TTL, UP, by_name, db, start
 from tests.svcmesh.services.checks.tables import CRITICAL, PASSING
 from tests.svcmesh.services.host import PROBE_S, defined
-from tests.svcmesh.services.test_reloaded_checks import DOWN, ROLE, TTL, UP, by_name, db, start
 
 TOLERANT = DOWN | {"Name": "tolerant", "Status": "passing", "FailuresBeforeCritical": 100}
 either_stop = pytest.mark.parametrize("stop", ["stop", "crash"])

@@ -15,7 +15,7 @@ from svcmesh.store.server.server import ServerSettings
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
 from tests.support.builders import new_consistent_store, new_rpc_pool, new_servers
-from tests.svcmesh.store.server.test_consensus import IDS, Network
+from tests.svcmesh.store.server.group import IDS, Network
 
 
 class Cluster:

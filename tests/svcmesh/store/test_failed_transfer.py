@@ -11,8 +11,8 @@ from svcmesh.store.state import encode_command
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.commands import AclSet
 from tests.support import virtual
-from tests.svcmesh.store.forwarding.test_operator import known_servers
-from tests.svcmesh.store.server.test_consensus import propose
+from tests.svcmesh.store.forwarding.known_servers import known_servers
+from tests.svcmesh.store.server.group import propose
 from tests.svcmesh.store.servers import cluster
 
 

@@ -22,7 +22,7 @@ from svcmesh.store.state.operations import KvOperation
 from svcmesh.store.state.reads import KvChanges, KvGet, KvList, ReadTransaction, SessionList
 from tests.support import virtual
 from tests.svcmesh.net.rpc.wire import handler_of
-from tests.svcmesh.store.server.test_consensus import IDS
+from tests.svcmesh.store.server.group import IDS
 from tests.svcmesh.store.servers import Cluster, cluster, put, spin_until
 
 CONSISTENT, STALE = ConsistencyMode.CONSISTENT, ConsistencyMode.STALE

@@ -40,7 +40,7 @@ from svcmesh.store.state.reads import AnyQuery, KvGet, KvKeys, KvList, ReadTrans
 from tests.support.builders import new_consensus
 from tests.support.stalls import max_lines_per_iteration
 from tests.svcmesh.store.in_contact import InContact
-from tests.svcmesh.store.server.test_consensus import propose
+from tests.svcmesh.store.server.group import propose
 
 KEYS = 30_000
 

@@ -25,26 +25,13 @@ from svcmesh.store.forwarding.leader_wait import LeaderWaitPolicy
 from svcmesh.store.forwarding.operator_messages import ClusterHealth
 from svcmesh.store.forwarding.search import SearchRequest
 from svcmesh.store.results import ConsistencyMode
-from svcmesh.store.server.membership_rules import AutopilotSettings
-from svcmesh.store.server.server import ServerSettings
 from svcmesh.store.state import encode_command
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.reads import AnyQuery, KvGet, KvList, ReadTransaction, SessionGet
-from svcmesh.store.store import ConsistentStore
 from tests.support.builders import new_consistent_store, new_rpc_pool, new_servers
 from tests.svcmesh.api.fakes import member
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
-
-OUR_ID = "00000000-0000-4000-8000-000000000001"
-
-
-def server_store() -> ConsistentStore:
-    """Return the store of a single server that has not bootstrapped a cluster."""
-    node = LocalNode("n1", OUR_ID, "dc1", epoch=1, index_start=1, expects_peers=False)
-    catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
-    settings = ServerSettings(expects=0, data_dir=None, autopilot=AutopilotSettings())
-    return new_consistent_store(OUR_ID, catalog, new_servers(list), new_rpc_pool(), settings)
-
+from tests.svcmesh.store.single_server import OUR_ID, server_store
 
 LEAVES = (
     st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats()

@@ -10,7 +10,7 @@ from svcmesh.client import AgentUnreachableError, Client, ClientConfig, Registra
 from svcmesh.testing import DevAgent, stray_requests
 from svcmesh.testing.stray_requests import warn_of_stray_requests
 from tests.interop.processes import wait_until
-from tests.svcmesh.client.test_forks import agent
+from tests.svcmesh.client.forking import agent
 
 __all__ = ["agent"]
 

@@ -15,7 +15,7 @@ from svcmesh.store.state.commands import AclSet, AnyCommand, JoinTokenCreate
 from svcmesh.store.state.join_token_component import JoinTokenComponent
 from svcmesh.store.state.machine import StoreState
 from tests.support.virtual import run
-from tests.svcmesh.agent.enrollment.test_names import (
+from tests.svcmesh.agent.enrollment.node_names import (
     CLIENT,
     EPHEMERAL,
     agent_token,

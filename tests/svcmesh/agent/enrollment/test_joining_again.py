@@ -13,8 +13,8 @@ from svcmesh.acl.join_tokens import JoinToken, agent_accessor, replication_acces
 from svcmesh.config import load_config
 from svcmesh.net.rpc import ErrorCode, RpcError
 from tests.support.networks import OWN_ADDRESS
+from tests.svcmesh.agent.enrollment.node_names import member
 from tests.svcmesh.agent.enrollment.server import running_server
-from tests.svcmesh.agent.enrollment.test_names import member
 
 
 @pytest.fixture(autouse=True)

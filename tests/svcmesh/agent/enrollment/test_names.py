@@ -1,39 +1,25 @@
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from gossip.serf.events import MemberStatus
-from svcmesh.acl.join_tokens import JoinRole, JoinTokenRecord, agent_accessor, token_description
+from svcmesh.acl.join_tokens import JoinRole, JoinTokenRecord, agent_accessor
 from svcmesh.acl.records import NodeIdentity, Role, TemplatedPolicy, Token
 from svcmesh.agent.enrollment.names import (
     NodeName,
     datacenter_name_conflict,
-    node_name_conflict,
     should_wait,
     tokens_of_node,
 )
+from tests.svcmesh.agent.enrollment.node_names import (
+    CLIENT,
+    EPHEMERAL,
+    agent_token,
+    conflict,
+    member,
+)
 
-CLIENT = JoinTokenRecord("00000001", JoinRole.CLIENT, b"", "")
-EPHEMERAL = JoinTokenRecord("00000002", JoinRole.CLIENT, b"", "", is_ephemeral=True)
 SERVER = JoinTokenRecord("00000003", JoinRole.SERVER, b"", "")
 MANUAL = Token("manual", nodes=(NodeIdentity("web", "dc1"),))
-
-
-def member(status: str, name: str = "web", **tags: str) -> Any:
-    address = SimpleNamespace(host="10.0.0.7")
-    return SimpleNamespace(name=name, status=MemberStatus(status), address=address, tags=tags)
-
-
-def agent_token(used: JoinTokenRecord, node: str = "web") -> Token:
-    description = token_description(f"Agent token of {node}", used)
-    return Token(agent_accessor(node, "dc1"), node, description, nodes=(NodeIdentity(node, "dc1"),))
-
-
-def conflict(used: JoinTokenRecord, status: str, *tokens: Token, **more: Any) -> str:
-    members = [member(status)] if status else []
-    name = NodeName(name="web", datacenter="dc1", members=members, tokens=tokens, **more)
-    return node_name_conflict(name, used)
 
 
 @pytest.mark.parametrize("status", ["", "alive", "leaving", "failed", "left"])

@@ -32,12 +32,11 @@ from svcmesh.net.rpc import ErrorCode, RpcError
 from svcmesh.store.results import NoLeaderError
 from tests.support import virtual
 from tests.support.builders import new_mesh_endpoint
-from tests.svcmesh.acl.test_resolver import resolver_for
-from tests.svcmesh.agent.acl.test_acl_replication import make_resolver
+from tests.svcmesh.acl.resolvers import resolver_for
+from tests.svcmesh.agent.acl.datacenter import make_resolver
 from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.api.fake_store import FakeMeshStore, FakeStoreParts
-from tests.svcmesh.migration.snapshot.test_conversion import sample
-from tests.svcmesh.migration.snapshot.test_secondary import imported
+from tests.svcmesh.migration.snapshot.archives import imported, sample
 from tests.svcmesh.net.rpc.wire import handler_of, on_the_wire
 
 

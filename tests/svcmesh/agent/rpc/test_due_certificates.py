@@ -10,8 +10,8 @@ from svcmesh.diagnostics.detectors.certificates import certificate_problems
 from svcmesh.diagnostics.member_summary import AUTHORITY_TAG, CERTIFICATE_TAG
 from svcmesh.net.tls.certificate import Certificate
 from svcmesh.net.tls.contexts import RpcStatus
+from tests.svcmesh.net.tls.agents import SERVER, material
 from tests.svcmesh.net.tls.certificates import make_certificate
-from tests.svcmesh.net.tls.test_contexts import SERVER, material
 
 
 def agent(certificates, presented=None):

@@ -35,7 +35,7 @@ from svcmesh.store.state import encode_command
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.machine import StoreState
 from tests.support.builders import new_acl_resolver
-from tests.svcmesh.acl.test_resolver import resolver_for
+from tests.svcmesh.acl.resolvers import resolver_for
 from tests.svcmesh.api.acl_fakes import Tokens
 from tests.svcmesh.net.rpc.simulated_pool import outcome_of
 from tests.svcmesh.net.rpc.wire import received

@@ -19,8 +19,8 @@ from svcmesh.store.server.status import GetRaftStatus
 from tests.support.builders import new_rpc_pool, raft_status
 from tests.svcmesh.agent.acl_server import ADDRESS, acl_server
 from tests.svcmesh.agent.rpc import rpc_table
+from tests.svcmesh.agent.rpc.listeners import ACLS, KEY, SERVER, agent_rpc
 from tests.svcmesh.agent.rpc.rpc_table import type_name
-from tests.svcmesh.agent.rpc.test_rpc_privileges import ACLS, KEY, SERVER, agent_rpc
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.net.rpc.wire import raw, received
 

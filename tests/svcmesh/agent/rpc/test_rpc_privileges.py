@@ -1,8 +1,6 @@
 """Authentication of servers on the RPC port, for each security setting."""
 
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,51 +12,24 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from msgspec import structs
 
 from svcmesh.agent.rpc.rpc import AgentRpc
-from svcmesh.config import load_config
-from svcmesh.config.net_settings import tls_settings
 from svcmesh.mesh.certificates import certify_authority, make_authority, public_key, with_root
 from svcmesh.mesh.records import SETTINGS
 from svcmesh.net.rpc import IncomingTlsPolicy, RpcError, RpcPool, RpcRefusedError
 from svcmesh.net.rpc.token_context import ANONYMOUS, TOKEN
 from svcmesh.net.tls.client_ca import ClientCa, generate_key
 from svcmesh.net.tls.cluster_ca import ClusterCa, create_cluster_ca
-from svcmesh.net.tls.contexts import TlsMaterial
-from tests.support.builders import new_servers
-from tests.svcmesh.net.rpc.wire import RawMethods, raw
+from tests.svcmesh.agent.rpc.listeners import (
+    ACLS,
+    KEY,
+    SERVER,
+    agent_rpc,
+    counts_as_server,
+    listening,
+)
+from tests.svcmesh.net.rpc.wire import raw
 from tests.svcmesh.net.tls.certificates import make_certificate
 
-KEY = b"k" * 16
-SERVER = "server = true "
-ACLS = "acl { enabled = true } "
 TRANSITION = "encrypt_verify_incoming = false "
-
-
-def agent_rpc(hcl: str, *keys: bytes) -> AgentRpc:
-    config = load_config({"data-dir": "/data", "bind": "127.0.0.1", "hcl": (hcl,)}, [])
-    current: Any = SimpleNamespace(config=config)
-    pool: Any = SimpleNamespace(keys=SimpleNamespace(keys=keys) if keys else None)
-    return AgentRpc(current, TlsMaterial(tls_settings(config)), pool, new_servers(tuple))
-
-
-async def token_of_caller(_: object, __: float) -> object:
-    return TOKEN.get()
-
-
-@asynccontextmanager
-async def listening(server: AgentRpc, *callers: RpcPool) -> AsyncIterator[tuple[str, int]]:
-    offers, enrollment = (RawMethods({name: token_of_caller}) for name in ("token", "enroll"))
-    server.create_server(offers, enrollment, None)
-    try:
-        yield await server.server.start("127.0.0.1", 0)
-    finally:
-        for pool in callers:
-            await pool.close()
-        await server.server.close()
-
-
-async def counts_as_server(server: AgentRpc, caller: AgentRpc) -> bool:
-    async with listening(server, caller.pool) as address:
-        return await caller.pool.call(address, raw("token"), timeout_s=30) is None
 
 
 @pytest.mark.parametrize("settings", [ACLS, ACLS + TRANSITION, ""])

@@ -15,8 +15,8 @@ from svcmesh.catalog.replica.changes import OwnNode
 from svcmesh.catalog.replica.repair.sync_stages import Sync
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
+from tests.svcmesh.api.catalogs import add_node
 from tests.svcmesh.api.direct import DirectApi, now
-from tests.svcmesh.api.test_why_dns import add_node
 from tests.svcmesh.routing.fakes import NoOtherDatacenters, delete_policy, set_policy
 
 WEB = "/v1/health/service/web?routed"

@@ -16,7 +16,7 @@ from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.errors import StorageError
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.catalog.confirmation.fakes import new_catalog, new_members
-from tests.svcmesh.catalog.view.test_lookups import changed, node
+from tests.svcmesh.catalog.view.views import changed, node
 from tests.svcmesh.net.rpc.wire import handler_of
 
 CLAIM = Exchange(nodes=(), needs_leader=True, reads_all=False, claims=("web",), buckets=None)

@@ -23,6 +23,7 @@ from svcmesh.lib.disk.journal import HEADER_2, Journal
 from svcmesh.lib.loop import threads
 from tests.support.patience import until
 from tests.support.virtual import in_virtual_time
+from tests.svcmesh.catalog.external.journals import read
 from tests.svcmesh.catalog.replica.external.stores import Agent, entry, key, origin
 from tests.svcmesh.lib.disk.faults import Disk, disk_full_error, failing
 from tests.svcmesh.queries.records import query_record
@@ -234,10 +235,6 @@ def test_replaced_token_of_a_query_leaves_the_disk(tmp_path, restarts, token, ro
 
 
 # -- TransactionJournal ---------------------------------------------------------------------------
-
-
-def read(path):
-    return replay_untrusted(Journal(path).load())
 
 
 def ids(path):

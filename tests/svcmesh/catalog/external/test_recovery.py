@@ -25,25 +25,21 @@ from svcmesh.errors import StorageError
 from svcmesh.lib.disk.journal import Journal
 from svcmesh.routing.definition import parse_policy
 from tests.svcmesh.catalog.datacenter import SYNC_S, simulate
-from tests.svcmesh.catalog.external.test_storage import (
+from tests.svcmesh.catalog.external.journals import (
     EXPIRED_S,
+    JOURNAL,
     JOURNAL_OF_1_2_0,
     NODE,
     WEB,
     check_statuses,
+    cut_last_write,
     lose_withdrawals,
 )
 from tests.svcmesh.catalog.replica.external.stores import Agent, entry, key
 from tests.svcmesh.lib.disk.faults import Disk, failing, failing_stat
 from tests.svcmesh.queries.records import query_record
 
-JOURNAL = "external.journal"
 FULL = OSError(errno.ENOSPC, "No space left on device")
-
-
-def cut_last_write(directory):
-    path = directory / JOURNAL
-    path.write_bytes(b"".join(path.read_bytes().splitlines(keepends=True)[:-1]))
 
 
 async def is_held_after_a_long_stop(dc, name):

@@ -12,7 +12,7 @@ from svcmesh.errors import DecodeError
 from svcmesh.lib.disk.journal import Journal
 from tests.support.journals import read_journal_untrusted
 from tests.svcmesh.catalog.datacenter import Datacenter, simulate
-from tests.svcmesh.catalog.replica.external.test_journal_format import VALUES_OF_1_2_0
+from tests.svcmesh.catalog.replica.external.recorded import VALUES_OF_1_2_0
 
 
 @pytest.mark.parametrize(

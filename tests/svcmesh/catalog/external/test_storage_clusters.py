@@ -7,7 +7,7 @@ import pytest
 from svcmesh.catalog.external import storage
 from tests.support.journals import read_journal_untrusted
 from tests.svcmesh.catalog.datacenter import simulate
-from tests.svcmesh.catalog.external.test_storage import EXPIRED_S
+from tests.svcmesh.catalog.external.journals import EXPIRED_S
 
 
 async def save(dc, cluster_ids, *policies):

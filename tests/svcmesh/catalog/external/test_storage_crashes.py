@@ -14,12 +14,12 @@ from svcmesh.catalog.external import journal_writer
 from svcmesh.routing.definition import parse_policy
 from tests.support.journals import read_journal_untrusted
 from tests.svcmesh.catalog.datacenter import simulate
-from tests.svcmesh.catalog.external.test_recovery import cut_last_write
-from tests.svcmesh.catalog.external.test_storage import (
+from tests.svcmesh.catalog.external.journals import (
     EXPIRED_S,
     JOURNAL_OF_1_2_0,
     NODE,
     check_statuses,
+    cut_last_write,
 )
 from tests.svcmesh.lib.disk.faults import Disk, failing
 from tests.svcmesh.queries.records import query_record

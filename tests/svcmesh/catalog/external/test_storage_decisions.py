@@ -11,7 +11,7 @@ from svcmesh.catalog.external.storage import SHARED_CHECK_S, ExternalStorage
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.lib.disk.journal import Journal
 from tests.support.virtual import in_virtual_time
-from tests.svcmesh.catalog.external.test_journal_writer import read
+from tests.svcmesh.catalog.external.journals import read
 from tests.svcmesh.catalog.replica.external.stores import Agent, entry
 
 JOURNAL, START_MS = "external.journal", 1_000_000

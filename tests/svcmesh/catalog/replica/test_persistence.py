@@ -12,37 +12,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from svcmesh.catalog.records import Kind, QueryRecord
-from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.external.journal_format import replay_untrusted
 from tests.support.sampling import sampled
 from tests.svcmesh.catalog.replica.convergence_checker import converge
+from tests.svcmesh.catalog.replica.journal_disk import FORGETFUL, Disk, externals
 from tests.svcmesh.catalog.replica.replicas import Agent, Cluster, scenario
 from tests.svcmesh.catalog.replica.rows import node_record, service
 from tests.svcmesh.queries.records import query_record
 
 SEEDS = sampled(range(6), quick=2)
-EXTERNAL = "external:db"
-FORGETFUL = ReplicaConfig(tombstone_s=20.0)
-
-
-class Disk:
-    """The ordered journal writes of one agent."""
-
-    def __init__(self) -> None:
-        self.writes: list[tuple[str, bytes]] = []
-
-    def pull(self, agent: Agent) -> None:
-        """Write all of the agent's unsaved changes."""
-        self.writes += agent.replica.external.take_unsaved().pack(after=len(self.writes)).items()
-        assert not agent.replica.external.has_unsaved
-
-    def content(self, count: int | None = None) -> dict[str, bytes]:
-        """Return the disk's content after the first `count` writes."""
-        return dict(self.writes[:count])
-
-
-def externals(agent: Agent) -> dict[str, int]:
-    return agent.shown.services(EXTERNAL)
 
 
 def test_records_and_queries_outlive_all_agents() -> None:

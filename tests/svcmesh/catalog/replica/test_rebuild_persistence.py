@@ -2,9 +2,9 @@
 
 from svcmesh.catalog.records import Kind
 from tests.svcmesh.catalog.replica.convergence_checker import converge
+from tests.svcmesh.catalog.replica.journal_disk import FORGETFUL, Disk, externals
 from tests.svcmesh.catalog.replica.replicas import Cluster
 from tests.svcmesh.catalog.replica.rows import service
-from tests.svcmesh.catalog.replica.test_persistence import FORGETFUL, Disk, externals
 
 
 def test_changes_learned_from_a_full_transfer_survive_a_restart_without_peers() -> None:

@@ -8,10 +8,12 @@ from msgspec.structs import replace
 from svcmesh.catalog.records import Kind
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.entries import RecordKey
+from svcmesh.simulate.network import Link
 from tests.svcmesh.catalog.replica.convergence_checker import converge
+from tests.svcmesh.catalog.replica.journal_disk import Disk
 from tests.svcmesh.catalog.replica.replicas import Cluster, scenario
 from tests.svcmesh.catalog.replica.rows import check, service
-from tests.svcmesh.catalog.replica.sending.test_long_outputs import (
+from tests.svcmesh.catalog.replica.sending.long_outputs import (
     CRITICAL,
     PAGE,
     PASSING,
@@ -21,8 +23,8 @@ from tests.svcmesh.catalog.replica.sending.test_long_outputs import (
     results_seen,
     start,
 )
-from tests.svcmesh.catalog.replica.test_convergence import LOSSY
-from tests.svcmesh.catalog.replica.test_persistence import Disk
+
+LOSSY = Link(latency_s_min=0.0005, latency_s_max=0.02, loss=0.1, duplicate=0.05)
 
 both_modes = pytest.mark.parametrize("config", [ReplicaConfig(), TREE], ids=["direct", "tree"])
 

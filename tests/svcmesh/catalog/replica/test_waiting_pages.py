@@ -13,8 +13,8 @@ from svcmesh.catalog.replica.waiting_pages import PAGES_MAX, WaitingPages, may_o
 from tests.svcmesh.catalog.replica.convergence_checker import converge
 from tests.svcmesh.catalog.replica.replicas import Cluster
 from tests.svcmesh.catalog.replica.rows import node_record, service
-from tests.svcmesh.catalog.replica.test_node_records import NODE, Copy, Writer, page
 from tests.svcmesh.catalog.replica.transfer_checker import TransferChecker
+from tests.svcmesh.catalog.replica.writers import NODE, Copy, Writer, page
 
 WEB = service("web")
 

@@ -1,26 +1,33 @@
 """The entries that the change history gets for sequences of catalog changes."""
 
-from types import SimpleNamespace
-
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.catalog.records import ServiceRecord
 from svcmesh.catalog.replica.changes import (
-    ExternalNode,
     NodeBound,
     NodeHealthChanged,
     NodeUnbound,
     OwnNode,
-    RecordChanged,
 )
 from svcmesh.catalog.view.change_entries import LOST_TAGS_MAX
-from svcmesh.catalog.view.change_log import REPLICATION_S, ChangeLog
-from svcmesh.catalog.view.change_tracker import TAG_LETTERS_MAX, ChangeTracker
+from svcmesh.catalog.view.change_log import REPLICATION_S
+from svcmesh.catalog.view.change_tracker import TAG_LETTERS_MAX
 from svcmesh.catalog.view.departures import REMOVAL_S
 from svcmesh.catalog.view.interruptions import Arrival
 from svcmesh.catalog.view.view import NO_NODE
 from svcmesh.routing.definition import parse_policy
+from tests.svcmesh.catalog.view.history import (
+    DB,
+    DOWN,
+    FAILING,
+    JOINED,
+    LEFT,
+    PASSING,
+    UNRUN,
+    UP,
+    WEB,
+    History,
+)
 from tests.svcmesh.catalog.view.nodes import (
     A,
     check,
@@ -29,54 +36,10 @@ from tests.svcmesh.catalog.view.nodes import (
     node,
     put,
     sidecar,
-    view_with,
 )
 from tests.svcmesh.queries.records import query_record
 
-WEB, DB = ServiceRecord("web", "Web", tags=("blue",)), ExternalNode("db")
-PASSING, UNRUN = check("passing", "web"), check("critical", "web")
-FAILING = replace(UNRUN, output="refused", deregister_after_s=60)
-JOINED, LEFT = NodeBound("a", "a", is_alive=True), NodeUnbound("a")
-DOWN, UP = (NodeHealthChanged("a", is_alive) for is_alive in (False, True))
 INTERRUPTED = Arrival(interrupted={"a"})
-
-
-class History:
-    """The history of the agent `a`, which has synced the healthy instance `WEB` on its node."""
-
-    def __init__(self, *steps):
-        self.log, self.now_utc = ChangeLog(started_utc=100), 100
-        self.start()
-        self.run(*steps)
-
-    def start(self):
-        self._view, self._records, self._arrival = view_with(), {}, Arrival()
-        stamp = SimpleNamespace(writer="a")
-        self.tracker = ChangeTracker(self.log, self._view, stamp_of=lambda _: stamp)
-        self.run(JOINED, put(node("a")), put(WEB), is_synced=False)
-
-    def run(self, *steps, is_synced=True):
-        """Apply changes. A number is a pause in seconds, and an `Arrival` applies from then on."""
-        for step in steps:
-            if isinstance(step, int | float):
-                self.now_utc += step
-            elif isinstance(step, Arrival):
-                self._arrival = step
-            else:
-                self._apply(step, is_synced)
-
-    def _apply(self, change, is_synced):
-        if isinstance(change, RecordChanged):
-            key = change.owner, change.kind, change.id
-            change, self._records[key] = replace(change, old=self._records.get(key)), change.new
-        self._view.apply(change)
-        self.tracker.note(change, is_synced=is_synced, now_utc=self.now_utc, arrival=self._arrival)
-
-    def last_of(self, service_id="web"):
-        return self.log.last(("a", "s", service_id))
-
-    def reported(self):
-        return [f"{one.what} {one.old}>{one.new}".rstrip(" >") for one in self.log.latest()][::-1]
 
 
 @pytest.mark.parametrize(

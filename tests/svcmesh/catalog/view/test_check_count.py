@@ -10,7 +10,7 @@ from svcmesh.catalog.replica.changes import (
     OwnNode,
 )
 from tests.svcmesh.catalog.view.nodes import view_with
-from tests.svcmesh.catalog.view.test_lookups import A, changed, view_of, web_on_a
+from tests.svcmesh.catalog.view.views import A, changed, view_of, web_on_a
 
 
 def test_count_follows_the_visible_checks() -> None:

@@ -5,25 +5,9 @@ from msgspec.structs import replace
 
 from dnsserver.names import CONNECT
 from svcmesh.catalog.view.change_entries import Change, ChangeKind, Delay
-from svcmesh.catalog.view.change_log import REPLICATION_S, ChangeLog
+from svcmesh.catalog.view.change_log import REPLICATION_S
 from svcmesh.catalog.view.departures import TOGETHER_S
-
-
-def added(at_utc, service_id="2", **fields):
-    return Change(at_utc, ChangeKind.REGISTERED, "a", "a", "Web", service_id, **fields)
-
-
-def removed(at_utc, service_id="2", *, has_failed=False, **fields):
-    entry = added(at_utc, service_id, has_failed=has_failed, **fields)
-    return replace(entry, what=ChangeKind.DEREGISTERED)
-
-
-def log_with(*entries):
-    log = ChangeLog(started_utc=1)
-    for entry in entries:
-        log.add(entry)
-    return log
-
+from tests.svcmesh.catalog.view.departures import added, log_with, removed
 
 CRASH = removed(100, "1", has_failed=True)
 

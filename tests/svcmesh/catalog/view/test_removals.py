@@ -5,15 +5,8 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.view.change_entries import Delay
 from svcmesh.catalog.view.interruptions import Arrival
-from tests.svcmesh.catalog.view.test_change_tracker import (
-    DOWN,
-    FAILING,
-    WEB,
-    History,
-    delete,
-    maintenance,
-    put,
-)
+from tests.svcmesh.catalog.view.history import DOWN, FAILING, WEB, History
+from tests.svcmesh.catalog.view.nodes import delete, maintenance, put
 
 REQUESTED, PURGED = {"failure": ""}, {"is_purged": True}
 ON_TIME, MISSED = Delay.NONE, Delay.OUT_OF_CONTACT

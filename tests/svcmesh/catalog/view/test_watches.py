@@ -13,7 +13,7 @@ from svcmesh.catalog.view.topics import (
     service_topic,
 )
 from svcmesh.catalog.view.view import CatalogView
-from tests.svcmesh.catalog.view.test_lookups import A, changed, node, removed, view_of, web_on_a
+from tests.svcmesh.catalog.view.views import A, changed, node, removed, view_of, web_on_a
 
 WEB = (service_topic("Web"), service_checks_topic("web"))
 

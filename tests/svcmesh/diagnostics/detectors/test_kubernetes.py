@@ -4,7 +4,7 @@ from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.diagnostics.detectors.kubernetes import has_kubernetes_failure, kubernetes_problems
 from tests.svcmesh.api.fakes import member
-from tests.svcmesh.diagnostics.test_member_summary import summarize
+from tests.svcmesh.diagnostics.member_summaries import summarize
 from tests.svcmesh.integrations.kubernetes.objects import service
 from tests.svcmesh.integrations.kubernetes.world import in_world
 

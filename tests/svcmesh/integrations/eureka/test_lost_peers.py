@@ -8,8 +8,8 @@ from svcmesh.catalog.records import CheckRecord, ServiceRecord
 from svcmesh.integrations.eureka.registry import CHANGES_S
 from svcmesh.services.checks.maintenance import maintenance_id
 from tests.support.virtual import in_virtual_time
-from tests.svcmesh.integrations.eureka.test_orphans import RECORD, Cluster, failing
-from tests.svcmesh.integrations.eureka.test_registry import read
+from tests.svcmesh.integrations.eureka.cluster import RECORD, Cluster, failing
+from tests.svcmesh.integrations.eureka.story import read
 
 LOST, SIBLING = "10.0.0.8", "10.0.0.9"
 

@@ -5,52 +5,13 @@ from asyncio import sleep
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.catalog.records import CheckRecord, Kind, NodeId, NodeRecord, ServiceRecord
-from svcmesh.catalog.replica.changes import NodeBound, NodeUnbound, OwnNode, RecordChanged
+from svcmesh.catalog.records import NodeId, ServiceRecord
+from svcmesh.catalog.replica.changes import NodeUnbound
 from svcmesh.integrations.eureka.instances import definition, lease_id
-from svcmesh.integrations.eureka.registry import CHANGES_S, InstanceRegistry
-from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.services.checks.maintenance import maintenance_id
 from tests.support.virtual import in_virtual_time
-from tests.svcmesh.integrations.eureka.test_registry import WEB, Shown, read, status
-from tests.svcmesh.services.test_local import local_state
-
-LEASE_S = 2 * int(CHANGES_S)
-INSTANCE = replace(WEB, lease_s=LEASE_S)
-RECORD = definition("WEB", INSTANCE).record
-
-
-class Cluster:
-    """One agent's registry, and the other agents `a` and `b` in its catalog."""
-
-    def __init__(self):
-        published = Shown()
-        self.view = published.view
-        self.registry = InstanceRegistry(self.view, local_state(DataDir(None), published))
-        for name in "ab":
-            self.set_alive(name, True)
-            node = NodeRecord(name, "10.0.0.2", "", {"lan_ipv6": "2001:db8::2"})
-            self._apply(name, Kind.NODE, "", node)
-
-    def _apply(self, name, kind, record_id, record):
-        self.view.apply(RecordChanged(OwnNode(NodeId(name)), kind, record_id, None, record))
-
-    def set_alive(self, name, is_alive):
-        self.view.apply(NodeBound(NodeId(name), name, is_alive=is_alive))
-
-    def put(self, name, record):
-        kind = Kind.CHECK if isinstance(record, CheckRecord) else Kind.SERVICE
-        self._apply(name, kind, record.id, record)
-
-    def register(self, name, **fields):
-        self.put(name, definition("WEB", replace(INSTANCE, **fields)).record)
-
-    def cancel(self, name):
-        self._apply(name, Kind.SERVICE, RECORD.id, None)
-
-
-def failing(check_id):
-    return CheckRecord(id=check_id, name="check", status="critical", service_id=RECORD.id)
+from tests.svcmesh.integrations.eureka.cluster import INSTANCE, LEASE_S, RECORD, Cluster, failing
+from tests.svcmesh.integrations.eureka.story import read, status
 
 
 @in_virtual_time

@@ -4,7 +4,7 @@ import asyncio
 
 from svcmesh.integrations.kubernetes.publisher import RETRY_S
 from tests.svcmesh.integrations.kubernetes.objects import endpoint_slice, pod, service
-from tests.svcmesh.integrations.kubernetes.test_publisher import WEB, pods, problem
+from tests.svcmesh.integrations.kubernetes.publishing import WEB, pods, problem
 from tests.svcmesh.integrations.kubernetes.world import in_world
 
 LARGE = service(name="web", tags="t" * 4500)

@@ -8,7 +8,7 @@ from svcmesh.diagnostics.detectors.failures import failure_problems
 from svcmesh.diagnostics.headline import headline
 from svcmesh.integrations.kubernetes import publisher
 from tests.svcmesh.integrations.kubernetes.objects import endpoint_slice, node, pod, service
-from tests.svcmesh.integrations.kubernetes.test_publisher import WEB, pods, problem
+from tests.svcmesh.integrations.kubernetes.publishing import WEB, pods, problem
 from tests.svcmesh.integrations.kubernetes.world import in_world
 
 ON_A = endpoint_slice("web", pod("10.1.0.1", node="a"))

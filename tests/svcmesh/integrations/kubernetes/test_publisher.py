@@ -8,18 +8,10 @@ from svcmesh.catalog.records import ServiceRecord
 from svcmesh.catalog.replica.sending.publishing import Publisher
 from svcmesh.integrations.kubernetes import publisher
 from tests.svcmesh.integrations.kubernetes.objects import Json, endpoint_slice, node, pod, service
-from tests.svcmesh.integrations.kubernetes.world import Agent, World, in_world
+from tests.svcmesh.integrations.kubernetes.publishing import WEB, pods, problem
+from tests.svcmesh.integrations.kubernetes.world import World, in_world
 
-WEB = service(name="web"), endpoint_slice("web", pod("10.1.0.1"))
 DB = service("db", name="db"), endpoint_slice("db", pod("10.1.1.1"))
-
-
-def pods(name: str, count: int, *, first: int = 1) -> Json:
-    return endpoint_slice(name, *(pod(f"10.1.0.{n}") for n in range(first, first + count)))
-
-
-def problem(agent: Agent, name: str = "web") -> str:
-    return agent.sync.failures.get(f"Kubernetes Service shop/{name}", "")
 
 
 @in_world

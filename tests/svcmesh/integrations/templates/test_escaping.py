@@ -5,7 +5,7 @@ import base64
 import pytest
 
 from tests.support.patience import until
-from tests.svcmesh.integrations.templates.test_runner import Agent, content, instance, play
+from tests.svcmesh.integrations.templates.fake_agent import Agent, content, instance, play
 
 TEXT = "a\nb"
 ONE = "{% set one = servers('web')[0] %}"

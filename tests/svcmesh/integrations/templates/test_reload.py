@@ -8,7 +8,7 @@ import pytest
 from svcmesh.integrations.templates.runner import Job
 from tests.support.builders import new_template_runner
 from tests.support.patience import until
-from tests.svcmesh.integrations.templates.test_runner import Agent, instance, play, wait_for_content
+from tests.svcmesh.integrations.templates.fake_agent import Agent, instance, play, wait_for_content
 
 SHARED = "{% set count = service('web') | length %}"
 MAIN = "{% from 'shared' import count %}{{ count }}"

@@ -11,7 +11,7 @@ from svcmesh.client import RequestRefusedError
 from svcmesh.integrations.templates.runner import Job
 from svcmesh.integrations.templates.weights import whole_weights
 from tests.support.builders import new_template_runner
-from tests.svcmesh.integrations.templates.test_runner import Agent, instance
+from tests.svcmesh.integrations.templates.fake_agent import Agent, instance
 
 ROUTED = "{% for one in routed('web') %}{{ one.id }}={{ one.weight }} {% endfor %}"
 

@@ -8,7 +8,7 @@ import pytest
 from svcmesh.integrations.templates.runner import Job
 from tests.support.builders import new_template_runner
 from tests.support.virtual import in_virtual_time
-from tests.svcmesh.integrations.templates.test_runner import Agent
+from tests.svcmesh.integrations.templates.fake_agent import Agent
 
 CONNECTED, ALONE, RESTARTED = "connected", "alone", "restarted without peers"
 

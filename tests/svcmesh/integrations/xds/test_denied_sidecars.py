@@ -18,13 +18,7 @@ from svcmesh.mesh.records import Intention
 from tests.support.builders import new_instances
 from tests.support.virtual import run
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
-from tests.svcmesh.integrations.xds.test_proxies import (
-    UPSTREAM,
-    another_root,
-    connected,
-    register,
-    write,
-)
+from tests.svcmesh.integrations.xds.envoy import UPSTREAM, another_root, connected, register, write
 
 DENY_OTHERS = Intention("0", "*", "web", "deny")
 deny_billing = write(Intention("1", "billing", "web", "deny"))

@@ -32,9 +32,8 @@ from svcmesh.catalog.records import (
 )
 from svcmesh.catalog.replica.repair.sync_stages import Sync
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.config import load_config
 from svcmesh.integrations.xds.calls import CallError
-from svcmesh.integrations.xds.endpoints import PAUSE_SHARE, ServiceEndpoints, Subscription
+from svcmesh.integrations.xds.endpoints import PAUSE_SHARE, Subscription
 from svcmesh.integrations.xds.grpc_mesh import is_mesh_resource
 from svcmesh.integrations.xds.messages import endpoint, locality
 from svcmesh.net.rpc.token_context import TOKEN
@@ -42,30 +41,17 @@ from svcmesh.queries.execution import QuerySource
 from svcmesh.queries.failover import Requester
 from svcmesh.queries.result_cache import QueryUnavailableError
 from svcmesh.services.definitions.services import parse_service_definition
-from tests.support.builders import new_instances, new_service_endpoints
 from tests.support.patience import until
 from tests.support.virtual import run
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.dns.test_directory import put, view_with_web
+from tests.svcmesh.dns.views import put, view_with_web
 from tests.svcmesh.integrations.xds.assignments import assignment
+from tests.svcmesh.integrations.xds.service_endpoints import WEB, following
 
-READY = Readiness(Sync.COMPLETE)
-WEB = endpoint("10.0.0.1", 80, 10)
 WARNING = endpoint("10.0.0.1", 80, 2)
 
 Change = Callable[[CatalogView], None]
-
-
-def following(
-    view: CatalogView | None = None, *, readiness: Readiness = READY, **more: Any
-) -> ServiceEndpoints:
-    """Build `ServiceEndpoints` for a catalog. `more` is passed to `Instances`."""
-    view, config = view or view_with_web(), load_config({"dev": True}, [])
-    sources = {"resolver": None, "queries": FakeAgent().queries, **more}
-    return new_service_endpoints(
-        config, view, new_instances(config, view, readiness=readiness, **sources)
-    )
 
 
 def told(

@@ -8,7 +8,7 @@ from svcmesh.catalog.records import HealthStatus, ServiceRecord
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.integrations.xds.messages import assignment_of, endpoint, locality
 from tests.svcmesh.integrations.xds.assignments import assignment
-from tests.svcmesh.integrations.xds.test_endpoints import following
+from tests.svcmesh.integrations.xds.service_endpoints import following
 from tests.svcmesh.routing.fakes import delete_policy
 from tests.svcmesh.routing.world import World, in_world
 

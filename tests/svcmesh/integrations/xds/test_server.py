@@ -11,10 +11,11 @@ from svcmesh.integrations.xds.server import XdsServer
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.telemetry.metrics import Metrics
 from tests.support.builders import new_connection_limiter, new_instances
+from tests.support.networks import OWN_ADDRESS as ADDRESS
 from tests.support.patience import until
-from tests.svcmesh.agent.test_integrations import ADDRESS, XdsClient
+from tests.svcmesh.agent.xds_client import XdsClient
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.integrations.xds.test_endpoints import following
+from tests.svcmesh.integrations.xds.service_endpoints import following
 from tests.svcmesh.net.tls.certificates import make_certificate
 
 

@@ -18,7 +18,7 @@ from tests.support.builders import new_instances, new_service_endpoints
 from tests.support.virtual import run
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.fakes import FakeAgent
-from tests.svcmesh.integrations.xds.test_proxies import Envoy, register
+from tests.svcmesh.integrations.xds.envoy import Envoy, register
 
 ALL = frozenset[str]()
 

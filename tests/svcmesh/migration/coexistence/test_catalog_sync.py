@@ -18,9 +18,9 @@ from svcmesh.services.definitions.checks import CheckDefinition, Maintenance
 from svcmesh.services.definitions.services import parse_service_definition
 from tests.support.builders import new_consul_servers
 from tests.support.patience import until
-from tests.svcmesh.dns.test_directory import view_with_web
+from tests.svcmesh.dns.views import view_with_web
 from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
-from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
+from tests.svcmesh.migration.coexistence.tracker import FakeTracker
 
 NODE = {"ID": "i", "Address": "10.0.0.1", "TaggedAddresses": {}, "Meta": {}}
 

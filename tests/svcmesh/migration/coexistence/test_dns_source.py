@@ -16,9 +16,9 @@ from svcmesh.migration.coexistence.servers import ConsulServers
 from tests.dnsserver.fakes import NOW_UTC, Seen, decode, query
 from tests.support.builders import new_catalog_directory, new_consul_servers, new_remote_names
 from tests.support.patience import until
-from tests.svcmesh.dns.test_directory import view_with_web
+from tests.svcmesh.dns.views import view_with_web
 from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
-from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
+from tests.svcmesh.migration.coexistence.tracker import FakeTracker
 
 NODE = {"ID": "i", "Node": "n1", "Address": "10.1.0.1", "Meta": {"rack": "a"}}
 

@@ -20,7 +20,7 @@ from svcmesh.migration.coexistence.servers import ConsulServers
 from svcmesh.net.rpc import OutgoingTlsPolicy
 from tests.support.builders import new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
-from tests.svcmesh.migration.coexistence.test_proxy import fine
+from tests.svcmesh.migration.coexistence.tracker import fine
 from tests.svcmesh.net.tls.certificates import make_certificate
 
 

@@ -21,7 +21,7 @@ from svcmesh.migration.coexistence.reads import ConsulReads
 from tests.support.builders import new_consul_servers
 from tests.support.patience import until
 from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
-from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
+from tests.svcmesh.migration.coexistence.tracker import FakeTracker
 
 ROOT = {
     "ID": "d9:2d", "Name": "Consul CA Root Cert", "SerialNumber": 10, "SigningKeyID": "fb:e2",

@@ -11,24 +11,15 @@ import pytest
 from svcmesh.config import load_config
 from svcmesh.migration.coexistence import blocking as waiting_module
 from svcmesh.migration.coexistence import server as server_module
-from svcmesh.migration.coexistence.active_store import ActiveStore, ActiveStoreTracker
+from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.proxy import ConsulProxy
 from svcmesh.net.http.messages import ApiError, Request, Response, await_result
 from svcmesh.net.http.routing import split_target
 from tests.support.builders import new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
+from tests.svcmesh.migration.coexistence.tracker import FakeTracker, fine
 
 LOCAL = Response(b"from here")
-
-
-class FakeTracker(ActiveStoreTracker):
-    """A tracker whose active store the test sets directly."""
-
-    def __init__(self, current: ActiveStore = ActiveStore.CONSUL) -> None:
-        super().__init__(current)
-
-    def become(self, now: ActiveStore) -> None:
-        self._set_current(now)
 
 
 class Agent:
@@ -74,10 +65,6 @@ class Agent:
         answer = await await_result(self._answer(request) if passed is None else passed)
         assert isinstance(answer, Response)
         return answer
-
-
-async def fine(request: FakeRequest) -> FakeResponse:
-    return FakeResponse(b"from Consul", headers={"X-Consul-Index": "7"})
 
 
 def run(

@@ -14,7 +14,7 @@ from svcmesh.migration.coexistence.reads import CoexistenceCalls, ConsulReads
 from svcmesh.queries.execution import QueryNotFoundError
 from tests.support.builders import new_consul_servers, new_query_failover
 from tests.svcmesh.migration.coexistence.consul import FakeRequest, FakeResponse, consul
-from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
+from tests.svcmesh.migration.coexistence.tracker import FakeTracker
 
 
 def instance(name: str, status: str) -> dict[str, object]:

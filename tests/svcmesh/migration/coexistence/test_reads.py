@@ -15,7 +15,7 @@ from svcmesh.migration.coexistence.reads import CoexistenceCalls, ConsulReads
 from tests.support.builders import new_consul_servers
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.migration.coexistence.consul import consul
-from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker, fine
+from tests.svcmesh.migration.coexistence.tracker import FakeTracker, fine
 
 DATACENTERS = ["dc1", "dc2", "dc3"]
 

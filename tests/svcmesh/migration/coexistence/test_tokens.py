@@ -20,7 +20,7 @@ from svcmesh.migration.coexistence.active_store import ActiveStore
 from svcmesh.migration.coexistence.tokens import ConsulTokens
 from tests.support.builders import new_consul_servers
 from tests.svcmesh.migration.coexistence.consul import FakeConsul, FakeRequest, FakeResponse, consul
-from tests.svcmesh.migration.coexistence.test_proxy import FakeTracker
+from tests.svcmesh.migration.coexistence.tracker import FakeTracker
 
 NODES = [f"n{number}" for number in range(1, 601)]
 

@@ -10,7 +10,7 @@ from svcmesh.migration.coexistence.xds_catalog import ConsulXdsCatalog
 from svcmesh.net.http.messages import Response
 from svcmesh.net.rpc.token_context import TOKEN
 from tests.svcmesh.integrations.xds.assignments import assignment
-from tests.svcmesh.integrations.xds.test_endpoints import WEB, following
+from tests.svcmesh.integrations.xds.service_endpoints import WEB, following
 
 
 class Reads:

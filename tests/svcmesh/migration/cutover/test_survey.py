@@ -1,6 +1,6 @@
 from svcmesh.migration.cutover.survey import AgentReport, cutover_risks
 from svcmesh.migration.host.protections import consul_protections
-from tests.svcmesh.migration.host.test_protections import CONSUL_1_8, GOSSIP, without
+from tests.svcmesh.migration.host.running_consul import CONSUL_1_8, GOSSIP, without
 
 CONSUL = consul_protections(
     CONSUL_1_8

@@ -3,38 +3,17 @@ from typing import Any
 
 import pytest
 
-from svcmesh.config import AgentConfig, load_config
 from svcmesh.migration.host.compatibility import RunningConsul, losses, unverified_protections
 from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
-from tests.svcmesh.migration.host.recorded import NODE_ID, SIDECAR, WORKER, check, write_consul_dir
-from tests.svcmesh.migration.host.test_protections import CONSUL_1_8, without
+from tests.svcmesh.migration.host.recorded import NODE_ID, SIDECAR, check, write_consul_dir
+from tests.svcmesh.migration.host.running_consul import (
+    CONSUL_1_8,
+    configured,
+    running,
+    without,
+)
 
-API = {"ID": "api", "Service": "api", "Tags": [], "Port": 80}
-SERVICES = {"api": API, "worker-7": WORKER["Service"]}
 OWN_API = 'service { name = "api" port = 80 }'
-
-
-def configured(tmp_path: Path, *fragments: str) -> AgentConfig:
-    flags = {
-        "node": "web-1", "bind": "127.0.0.1", "advertise": "127.0.0.11",
-        "data-dir": str(tmp_path), "hcl": ['node_meta { rack = "a1" }', *fragments],
-    }  # fmt: skip
-    return load_config(flags, [])
-
-
-def running(
-    services: dict[str, Any] = SERVICES, checks: dict[str, Any] | None = None, **debug: object
-) -> RunningConsul:
-    """Return the relevant parts of a Consul 1.8.7 agent's API responses."""
-    itself = {
-        "Config": {"Datacenter": "dc1", "NodeName": "web-1", "NodeID": NODE_ID, "Server": False},
-        "Meta": {"consul-network-segment": "", "rack": "a1"},
-        "DebugConfig": {
-            "AdvertiseAddrLAN": "127.0.0.11", "HTTPPort": 8500, "HTTPSPort": -1, "DNSPort": 8600,
-            "SerfPortLAN": 8301, "DNSDomain": "consul.", **debug,
-        },
-    }  # fmt: skip
-    return RunningConsul(itself, services, checks or {})
 
 
 @pytest.fixture

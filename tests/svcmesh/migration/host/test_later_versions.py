@@ -17,7 +17,7 @@ from svcmesh.services.definitions.services import parse_service_definition
 from svcmesh.services.persistence import PersistedState
 from svcmesh.services.probes.h2ping import H2PingProbe
 from tests.svcmesh.migration.host.recorded import NODE_ID, WORKER, check, write_consul_dir
-from tests.svcmesh.migration.host.test_compatibility import configured, running
+from tests.svcmesh.migration.host.running_consul import configured, running
 
 PORTS = [{"Name": "http", "Port": 80, "Default": True}, {"Name": "admin", "Port": 81}]
 EU = {"Region": "eu", "Zone": "a"}

@@ -1,21 +1,13 @@
 """Reading Consul's security settings from the `DebugConfig` of different versions."""
 
-from collections.abc import Mapping
 from typing import Any
 
 import pytest
 
 from svcmesh.config import load_config
 from svcmesh.migration.host.protections import Protection, consul_protections, protections
+from tests.svcmesh.migration.host.running_consul import CONSUL_1_8, GOSSIP, without
 
-CONSUL_1_8: dict[str, Any] = {
-    "Version": "1.8.7", "ServerMode": False, "HTTPSAddrs": [], "TLSMinVersion": "tls12",
-    "VerifyIncoming": False, "VerifyIncomingRPC": False, "VerifyIncomingHTTPS": False,
-    "VerifyOutgoing": False, "VerifyServerHostname": False,
-    "EncryptVerifyIncoming": True, "EncryptVerifyOutgoing": True,
-    "ACLsEnabled": False, "ACLDefaultPolicy": "allow", "ACLEnableKeyListPolicy": False,
-}  # fmt: skip
-"""The defaults."""
 STRICT_TLS = {
     "TLSMinVersion": "TLSv1_3", "VerifyIncoming": True, "VerifyOutgoing": True,
     "VerifyServerHostname": True,
@@ -28,11 +20,6 @@ STRICT_1_22: dict[str, Any] = {
     "ACLsEnabled": True, "ACLEnableKeyListPolicy": True,
     "ACLResolverSettings": {"ACLsEnabled": True, "ACLDefaultPolicy": "deny"},
 }  # fmt: skip
-GOSSIP = {Protection.GOSSIP_INCOMING, Protection.GOSSIP_OUTGOING}
-
-
-def without(settings: Mapping[str, object], name: str) -> dict[str, object]:
-    return {key: value for key, value in settings.items() if key != name}
 
 
 def test_settings_that_consul_1_8_does_not_have_are_off() -> None:

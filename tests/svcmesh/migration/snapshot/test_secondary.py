@@ -27,18 +27,13 @@ from svcmesh.migration.snapshot.stream import read_untrusted
 from svcmesh.store.forwarding.archive import ArchiveError, SnapshotArchive
 from svcmesh.store.state.acl_component import AclComponent
 from svcmesh.store.state.mesh_component import MeshComponent
-from tests.svcmesh.migration.snapshot.test_conversion import (
+from tests.svcmesh.migration.snapshot.archives import (
     TOKEN,
     build_snapshot,
+    imported,
     restored,
     sample,
 )
-
-
-def imported(given: SnapshotArchive) -> CertificateAuthority:
-    authority = restored(given).part(MeshComponent).table.authority
-    assert authority is not None
-    return authority
 
 
 def leaf_chain(authority: CertificateAuthority) -> list[x509.Certificate]:

@@ -19,6 +19,7 @@ from svcmesh.net.http.messages import HandlerResult, Request, Response
 from tests.support.garbage import track_new_objects
 from tests.support.patience import until
 from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.net.http.direct_responses import Client
 from tests.svcmesh.net.http.wire import Wire, head_lines, run
 
 WEB = ("/v1/health/service/web", False)
@@ -26,25 +27,6 @@ WEB = ("/v1/health/service/web", False)
 
 def ready(index: int, body: bytes) -> CachedResponse:
     return CachedResponse((), index, Response(body))
-
-
-class Client:
-    """A fake connection that either accepts or declines direct responses."""
-
-    def __init__(self, *, reads: bool = True) -> None:
-        self.got: list[bytes] = []
-        self._reads = reads
-        self.request = Request("GET", "", {}, connection=self)
-
-    def try_respond(self, request: Request, response: Response) -> bool:
-        if self._reads:
-            self.got.append(response.body)
-        return self._reads
-
-    def request_body(self) -> None:
-        raise AssertionError
-
-    abort = request_body
 
 
 RESUMED = Response(b"went on")

@@ -24,7 +24,7 @@ from tests.support.builders import new_connection_limiter
 from tests.support.kernel_features import needs_pollrdhup
 from tests.support.networks import OWN_ADDRESS
 from tests.support.patience import until
-from tests.svcmesh.net.http.test_connection import GET, PUT, Peer, echo, immediate, run
+from tests.svcmesh.net.http.peer import GET, PUT, Peer, echo, immediate, run
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from svcmesh.net.rpc.connection import TRANSITIONS, URGENT_BYTES, State
 from svcmesh.net.rpc.parts import UNSENT_BYTES_MAX
 from svcmesh.net.rpc.sockets import SendState
 from tests.support.virtual import in_virtual_time
-from tests.svcmesh.net.rpc.test_misbehaving_peers import Recorder, frame
+from tests.svcmesh.net.rpc.raw_frames import Recorder, frame
 
 
 class Transport(Recorder):

@@ -29,7 +29,7 @@ from svcmesh.store.results import ConsistencyMode
 from tests.support import virtual
 from tests.support.builders import new_rpc_pool
 from tests.svcmesh.net.rpc import virtual_network
-from tests.svcmesh.net.rpc.test_slow_links import MB, SERVER, now
+from tests.svcmesh.net.rpc.helpers import MB, SERVER, now
 from tests.svcmesh.net.rpc.virtual_network import Host, Network, Wire
 from tests.svcmesh.net.rpc.wire import raw
 

@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from math import inf, nan
 
-import msgpack
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -26,14 +25,10 @@ from svcmesh.net.rpc.serving import DEADLINE_S_MAX, seconds_untrusted
 from tests.support.builders import new_rpc_pool, new_rpc_server
 from tests.support.listeners import close_listener
 from tests.support.networks import needs_ipv6
+from tests.svcmesh.net.rpc.raw_frames import Recorder, frame, repeat
 from tests.svcmesh.net.rpc.wire import raw
 
 Address = tuple[str, int]
-
-
-def frame(*parts: object) -> bytes:
-    packed = msgpack.packb(list(parts))
-    return struct.pack(">I", len(packed)) + packed
 
 
 HELLO = frame(4, "hello", "")
@@ -45,11 +40,6 @@ async def echo(body: object, _: float) -> object:
 
 async def seconds_left(_: object, left: float) -> float:
     return left
-
-
-async def repeat(count: object, _: float) -> bytes:
-    assert isinstance(count, int)
-    return b"x" * count
 
 
 def break_down(_: object) -> None:
@@ -377,38 +367,6 @@ def test_hanging_up_is_a_warning_only_if_it_repeats(caplog) -> None:
             assert ("no connection to" in caplog.text) is is_repeated
 
     dial(frame(4, "leaving", ""), scenario, RpcLimits())
-
-
-class Recorder(asyncio.Transport):
-    """A fake transport that records the written bytes."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.closed = False
-        self.written = bytearray()
-
-    def write(self, data: bytes | bytearray | memoryview) -> None:
-        self.written += data
-
-    def is_closing(self) -> bool:
-        return self.closed
-
-    def close(self) -> None:
-        self.closed = True
-
-    abort = close
-
-    def resume_reading(self) -> None:
-        """Do nothing."""
-
-    def get_write_buffer_size(self) -> int:
-        return 0
-
-    def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        assert high is not None
-
-    def get_extra_info(self, name: str, default: object = None) -> object:
-        return default
 
 
 ANYTHING = st.recursive(

@@ -1,9 +1,6 @@
 """TLS clients accept the trust anchors and host names that Go accepts, and no others."""
 
-import socket
 import ssl
-import threading
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -13,36 +10,7 @@ from svcmesh.net.rpc.security import covers_any
 from svcmesh.net.tls.client import ClientContext
 from svcmesh.net.tls.host_names import is_valid_for
 from tests.svcmesh.net.tls.authorities import HOST_NAMES, Issuer
-
-
-def accepts(client: ssl.SSLContext, server: ssl.SSLContext, host: str) -> bool:
-    ours, theirs = socket.socketpair()
-
-    def serve() -> None:
-        with suppress(OSError), theirs, server.wrap_socket(theirs, server_side=True) as connection:
-            connection.recv(1)
-
-    thread = threading.Thread(target=serve)
-    thread.start()
-    try:
-        client.wrap_socket(ours, server_hostname=host).close()
-    except ssl.SSLCertVerificationError:
-        return False
-    finally:
-        thread.join()
-    return True
-
-
-def connect(
-    client: ssl.SSLContext, server: ssl.SSLContext, host: str | None = None
-) -> ssl.SSLObject:
-    """Perform a handshake in memory, as asyncio does, and return the client's side."""
-    to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
-    ours = client.wrap_bio(to_client, to_server, server_hostname=host)
-    for side in 3 * (ours, server.wrap_bio(to_server, to_client, server_side=True)):
-        with suppress(ssl.SSLWantReadError):
-            side.do_handshake()
-    return ours
+from tests.svcmesh.net.tls.handshakes import accepts, connect
 
 
 @pytest.mark.parametrize(

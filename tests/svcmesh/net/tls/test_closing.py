@@ -13,7 +13,7 @@ from svcmesh.net.http.settings import UnixSocketSettings
 from svcmesh.net.rpc.connection import Connection as RpcConnection
 from tests.support.builders import new_connection_limiter
 from tests.support.patience import until
-from tests.svcmesh.net.http.test_connection import echo
+from tests.svcmesh.net.http.peer import echo
 from tests.svcmesh.net.tls.authorities import Issuer
 
 

@@ -4,29 +4,32 @@ import asyncio
 import logging
 import shutil
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from svcmesh.config import AgentConfig, load_config
+from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import tls_settings
 from svcmesh.errors import ConfigError
 from svcmesh.net.http.listeners import TcpAddress
-from svcmesh.net.rpc import Methods, RpcError, RpcPool, RpcRefusedError, RpcServer
+from svcmesh.net.rpc import RpcError, RpcPool, RpcRefusedError
 from svcmesh.net.tls.contexts import TlsMaterial
-from tests.support.builders import new_http_api, new_rpc_server
+from tests.support.builders import new_http_api
 from tests.svcmesh.api.fakes import FakeAgent
 from tests.svcmesh.net.rpc.wire import raw
+from tests.svcmesh.net.tls.agents import (
+    MUTUAL,
+    SERVER,
+    Address,
+    called,
+    configured,
+    material,
+)
 from tests.svcmesh.net.tls.certificates import make_certificate
-
-Address = tuple[str, int]
-
-SERVER = "server.dc1.consul"
-MUTUAL = "verify_incoming = true verify_outgoing = true verify_server_hostname = true"
 
 
 @pytest.fixture(scope="module")
@@ -47,38 +50,6 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def folder(certificates: Path, tmp_path: Path) -> Path:
     """A copy of the certificates, which the test may change."""
     return shutil.copytree(certificates, tmp_path, dirs_exist_ok=True)
-
-
-def configured(folder: Path, name: str, hcl: str = MUTUAL) -> AgentConfig:
-    """Return an agent configuration that uses the named certificate, or none if `name` is ""."""
-    pair = f'cert_file = "{folder}/{name}.pem" key_file = "{folder}/{name}.key"' if name else ""
-    return load_config({"dev": True, "hcl": (pair, f'ca_file = "{folder}/ca.pem"', hcl)}, [])
-
-
-def material(folder: Path, name: str, hcl: str = MUTUAL) -> TlsMaterial:
-    return TlsMaterial(tls_settings(configured(folder, name, hcl)))
-
-
-async def echo(body: object, _: float) -> object:
-    return body
-
-
-METHODS = Methods({"echo": echo, "raft": echo}, {}, servers_only=frozenset({"raft"}))
-
-
-@asynccontextmanager
-async def called(
-    server_tls: TlsMaterial, caller_tls: TlsMaterial
-) -> AsyncIterator[tuple[RpcServer, RpcPool, Address]]:
-    server = new_rpc_server(METHODS, policy=server_tls.incoming_policy())
-    pool = RpcPool(policy=caller_tls.outgoing_policy())
-    address = await server.start("127.0.0.1", 0)
-    try:
-        async with asyncio.timeout(60):
-            yield server, pool, address
-    finally:
-        await pool.close()
-        await server.close()
 
 
 async def call(pool: RpcPool, to: Address, method: str = "echo", datacenter: str = "") -> object:

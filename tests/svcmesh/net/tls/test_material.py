@@ -12,9 +12,9 @@ from svcmesh.errors import ConfigError
 from svcmesh.net.tls.client import ClientContext
 from svcmesh.net.tls.contexts import RpcStatus, TlsMaterial
 from tests.svcmesh.api.fakes import DEFAULT_CONFIG
+from tests.svcmesh.net.tls.agents import SERVER
 from tests.svcmesh.net.tls.certificates import make_certificate
-from tests.svcmesh.net.tls.test_client import connect
-from tests.svcmesh.net.tls.test_contexts import SERVER
+from tests.svcmesh.net.tls.handshakes import connect
 
 DEFAULTS = tls_settings(DEFAULT_CONFIG)
 

@@ -11,7 +11,7 @@ from svcmesh.errors import ConfigError
 from svcmesh.mesh.certificates import certify_authority, make_authority, make_key, public_key
 from svcmesh.net.rpc import RpcRefusedError
 from svcmesh.net.tls.cluster_ca import ClusterCa
-from tests.svcmesh.agent.rpc.test_rpc_privileges import SERVER, agent_rpc, counts_as_server
+from tests.svcmesh.agent.rpc.listeners import SERVER, agent_rpc, counts_as_server
 
 
 @pytest.fixture

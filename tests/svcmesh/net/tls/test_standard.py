@@ -14,7 +14,7 @@ from tests.support.patience import DEADLINE_S
 from tests.support.sampling import sampled
 from tests.svcmesh.client.fakes import AgentThread
 from tests.svcmesh.net.tls.authorities import Issuer
-from tests.svcmesh.net.tls.test_client import accepts
+from tests.svcmesh.net.tls.handshakes import accepts
 
 PROGRAM = """
 import socket, ssl, sys, truststore

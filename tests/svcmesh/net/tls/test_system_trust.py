@@ -8,7 +8,7 @@ import pytest
 from svcmesh.net.tls import client
 from svcmesh.net.tls.client import ClientContext
 from tests.svcmesh.net.tls.authorities import Issuer
-from tests.svcmesh.net.tls.test_client import accepts
+from tests.svcmesh.net.tls.handshakes import accepts
 
 
 def trusted(context):

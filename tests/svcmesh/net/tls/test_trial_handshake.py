@@ -13,8 +13,8 @@ from svcmesh.errors import ConfigError
 from svcmesh.net.rpc import pool
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.net.tls.reload_check import check_reload
+from tests.svcmesh.net.tls.agents import MUTUAL, SERVER, called, configured
 from tests.svcmesh.net.tls.certificates import make_certificate
-from tests.svcmesh.net.tls.test_contexts import MUTUAL, SERVER, called, configured
 
 OUTGOING = "verify_outgoing = true"
 

@@ -5,7 +5,7 @@ import msgpack
 from svcmesh.agent.rpc.rpc_authorization import authorized_methods
 from svcmesh.store.forwarding.messages import ApplyWrites
 from tests.support.patience import until
-from tests.svcmesh.store.test_store import server_store
+from tests.svcmesh.store.single_server import server_store
 
 BODY = [[msgpack.packb(["kv.set", ["k", b"v", 0]])], 1]
 

@@ -8,15 +8,12 @@ from typing import Any, cast
 
 import pytest
 
-from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.errors import SvcmeshError
 from svcmesh.net.rpc import ErrorCode, OutcomeUnknownError, RpcError, RpcPool
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.messages import ApplyWrites, RunQuery
 from svcmesh.store.server.status import GetRaftStatus
-from svcmesh.store.state.cluster_version import LATEST
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.entries import decode_forwarded_untrusted
 from svcmesh.store.state.reads import KvGet
@@ -24,13 +21,7 @@ from tests.support import virtual
 from tests.support.builders import new_forwarder, raft_status
 from tests.support.sampling import sampled
 from tests.svcmesh.net.rpc.simulated_pool import SimulatedPool, outcome_of
-
-SERVERS = [
-    KnownServer(
-        name, name, (name, 8300), 0, ServerLiveness.ALIVE, store=StoreTag(version_max=LATEST)
-    )
-    for name in ("s0", "s1", "s2")
-]
+from tests.svcmesh.store.forwarding.known_servers import SERVERS
 
 
 class Cluster:

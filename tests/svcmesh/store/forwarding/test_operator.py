@@ -9,7 +9,6 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.net.rpc import RpcError
 from svcmesh.store.forwarding.operator import RaftOperator
 from svcmesh.store.forwarding.operator_messages import TransferLeadership, Transferred
@@ -19,20 +18,8 @@ from svcmesh.store.state.machine import StoreState
 from tests.support.builders import new_forwarder, new_raft_cluster, new_rpc_pool
 from tests.support.patience import until
 from tests.svcmesh.net.rpc.wire import handler_of
-from tests.svcmesh.store.server.test_consensus import IDS, Group, group
-
-PRESENCE = {
-    IDS[0]: ServerLiveness.ALIVE,
-    IDS[1]: ServerLiveness.ALIVE,
-    IDS[2]: ServerLiveness.FAILED,
-}
-
-
-def known_servers() -> list[KnownServer]:
-    return [
-        KnownServer(id_, f"n-{id_}", (f"127.0.0.{number}", 8300), 0, PRESENCE[id_])
-        for number, id_ in enumerate(IDS)
-    ]
+from tests.svcmesh.store.forwarding.known_servers import known_servers
+from tests.svcmesh.store.server.group import IDS, Group, group
 
 
 @asynccontextmanager

@@ -8,7 +8,7 @@ from svcmesh.raft.types import HardState, Membership, SnapshotMeta
 from svcmesh.store.log.clean_stop import CleanStop, LogEnd
 from svcmesh.store.log.disk import CorruptLogError, RaftDisk
 from tests.svcmesh.lib.disk.faults import Disk, failing
-from tests.svcmesh.store.log.test_disk import entry, loaded, populated_disk, save
+from tests.svcmesh.store.log.disks import entry, loaded, populated_disk, save
 
 
 def stopped(directory, *saves):

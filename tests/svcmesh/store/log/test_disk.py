@@ -15,12 +15,10 @@ from msgspec.structs import replace
 
 from svcmesh.errors import DecodeError, StorageError
 from svcmesh.raft.types import (
-    EntryKind,
     HardState,
     LogEntry,
     LogIndex,
     Membership,
-    ServerId,
     SnapshotMeta,
     Term,
 )
@@ -36,17 +34,16 @@ from svcmesh.store.log.disk import (
 )
 from svcmesh.store.log.snapshot_format import HEADER, encode_snapshot, open_snapshot_bytes
 from tests.svcmesh.lib.disk.faults import Crash, Disk, disk_full_error, failing, failing_stat
-
-ONE = ServerId("one")
-
-
-def entry(index: int, term: int = 1, data: bytes = b"x") -> LogEntry:
-    return LogEntry(LogIndex(index), Term(term), EntryKind.COMMAND, data)
-
-
-def save(term: int, *entries: LogEntry) -> tuple[HardState, Sequence[LogEntry]]:
-    return HardState(Term(term), ONE), entries
-
+from tests.svcmesh.store.log.disks import (
+    HELD,
+    ONE,
+    SNAPSHOT,
+    entry,
+    loaded,
+    populated_disk,
+    save,
+    start_over,
+)
 
 SAVES = [save(1, entry(1), entry(2)), save(2), save(3, entry(2, 3, b"yy"), entry(3, 3))]
 
@@ -58,13 +55,6 @@ def written(directory: Path) -> Path:
         disk.append(*one)
     disk.close()
     return directory / "log"
-
-
-def loaded(directory: Path) -> LoadedState:
-    disk = RaftDisk(directory)
-    state = disk.load()
-    disk.close()
-    return state
 
 
 def test_log_that_cannot_be_examined_is_not_replaced(tmp_path):
@@ -201,20 +191,6 @@ def test_rewrite_keeps_only_the_given_entries(tmp_path: Path) -> None:
     assert state.entries == (entry(3, 3), entry(4, 3))
 
 
-SNAPSHOT = SnapshotMeta(LogIndex(2), Term(1), Membership.of({ONE}))
-HELD = (entry(1), entry(2), entry(3, 2))
-
-
-def populated_disk(directory: Path) -> RaftDisk:
-    """Return a disk with a snapshot and the entries after it."""
-    disk = RaftDisk(directory)
-    disk.load()
-    disk.append(*save(2, *HELD))
-    disk.write_snapshot(SNAPSHOT, [b"state"])
-    disk.rewrite(HardState(Term(2), ONE), HELD[2:])
-    return disk
-
-
 def test_rewrite_drops_trailing_entries_when_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -249,11 +225,6 @@ def test_crash_between_snapshot_and_log_rewrite_loses_no_later_entry(
         disk.append(*save(2, later))
         disk.close()
     assert loaded(tmp_path).entries == (entry(3, 2), entry(4, 2))
-
-
-def start_over(disk: RaftDisk) -> None:
-    disk.set_aside("replaced")
-    disk.rewrite(HardState(), ())
 
 
 def steps_to_start_over(directory: Path) -> int:

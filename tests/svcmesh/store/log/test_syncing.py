@@ -13,14 +13,7 @@ from svcmesh.store.log import disk as disk_module
 from svcmesh.store.log.disk import RaftDisk
 from tests.svcmesh.lib.disk.faults import disks_failing_at_each_step, reporting_failure
 from tests.svcmesh.lib.disk.power_loss import after_power_losses, closing_every_file_in
-from tests.svcmesh.store.log.test_disk import (
-    SNAPSHOT,
-    entry,
-    loaded,
-    populated_disk,
-    save,
-    start_over,
-)
+from tests.svcmesh.store.log.disks import SNAPSHOT, entry, loaded, populated_disk, save, start_over
 
 
 def test_log_is_appended_to_synchronously(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

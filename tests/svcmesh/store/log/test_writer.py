@@ -21,7 +21,7 @@ from svcmesh.store.log import writer
 from svcmesh.store.log.disk import MemoryDisk, RaftDisk, frame_of
 from svcmesh.store.log.writer import RaftWriter, sleep_again_at
 from tests.support.patience import until
-from tests.svcmesh.store.log.test_disk import loaded
+from tests.svcmesh.store.log.disks import loaded
 
 
 def save(number: int) -> Save:

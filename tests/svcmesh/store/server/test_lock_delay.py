@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.store.state import Session, encode_command
 from svcmesh.store.state.commands import AnyCommand, KvLock, SessionCreate
-from tests.svcmesh.store.server.test_session_expiry import Checked, Leader, run
+from tests.svcmesh.store.server.session_leader import Checked, Leader, run
 
 DELAY_MS = 15_000
 

@@ -19,7 +19,7 @@ from svcmesh.store.server.recovery import Recovery
 from tests.support.builders import new_peer_discovery
 from tests.support.patience import until
 from tests.svcmesh.net.rpc.wire import on_the_wire
-from tests.svcmesh.store.server.test_consensus import IDS, QUICK, Group
+from tests.svcmesh.store.server.group import IDS, QUICK, Group
 
 OWN, *OTHERS = IDS
 

@@ -6,7 +6,7 @@ import pytest
 
 from svcmesh.net.rpc import OutcomeUnknownError
 from tests.support.patience import until
-from tests.svcmesh.store.server.test_consensus import group, propose, put
+from tests.svcmesh.store.server.group import group, propose, put
 
 
 async def test_uncommitted_write_fails_with_an_unknown_outcome_when_the_leader_stops() -> None:

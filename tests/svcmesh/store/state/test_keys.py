@@ -14,15 +14,10 @@ from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.store.state import KvEntry, Row, iterator
 from svcmesh.store.state import keys as keys_module
 from svcmesh.store.state.keys import CompactedError, KeySpace
+from tests.svcmesh.store.state.helpers import put
 from tests.svcmesh.store.state.listing import all_entries
 
 TEXTS = st.text(alphabet="ab/\U0010ffff", max_size=4)
-
-
-def put(keys: KeySpace, key: str, index: int, value: bytes = b"", session: str = "") -> None:
-    keys.begin()
-    keys.put(KvEntry(key, value, session=session, create_index=index, modify_index=index))
-    keys.commit()
 
 
 def delete(keys: KeySpace, key: str, index: int) -> None:

@@ -2,7 +2,7 @@
 
 from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.store.state.keys import KeySpace
-from tests.svcmesh.store.state.test_keys import put
+from tests.svcmesh.store.state.helpers import put
 
 
 def test_only_locked_keys_under_the_prefix_are_listed_in_order_without_values() -> None:

@@ -10,7 +10,7 @@ from svcmesh.catalog.replica.entries import Entry, Origin
 from svcmesh.catalog.replica.external.space import ExternalSpace
 from svcmesh.catalog.replica.messages import Pages, Summaries
 from svcmesh.catalog.replica.sending.broadcast import RELAYED_BYTES_MAX, RUMORS_MAX, BroadcastMode
-from tests.svcmesh.catalog.replica.budget.test_write_budget import CRITICAL, check_of
+from tests.svcmesh.catalog.replica.budget.helpers import CRITICAL, check_of
 from tests.svcmesh.catalog.replica.rows import service
 
 STEP_S = 0.02

@@ -6,7 +6,7 @@ from gossip.swim.hubs.topology import Role
 from svcmesh.catalog.replica.budget.delayed_logs import DELAY_VALID_S
 from svcmesh.catalog.replica.messages import Delay, Pages, Want, Wants
 from tests.svcmesh.catalog.replica.firewalled import FirewalledAgent
-from tests.svcmesh.catalog.replica.repair.test_gaps import write
+from tests.svcmesh.catalog.replica.repair.helpers import write
 from tests.svcmesh.catalog.replica.rows import service
 from tests.svcmesh.catalog.replica.scripted import OWN, SLOW, Agent, announcement, broadcast
 

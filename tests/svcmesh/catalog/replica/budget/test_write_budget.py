@@ -5,20 +5,16 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
-from svcmesh.catalog.records import HealthStatus, Kind
+from svcmesh.catalog.records import Kind
 from svcmesh.catalog.replica.budget import limits
 from svcmesh.catalog.replica.changes import ExternalNode, OwnNode
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Busiest
+from tests.svcmesh.catalog.replica.budget.helpers import CRITICAL, PASSING, check_of
 from tests.svcmesh.catalog.replica.replicas import Cluster
 from tests.svcmesh.catalog.replica.rows import check, node_record, service
 
-PASSING, CRITICAL = HealthStatus.PASSING, HealthStatus.CRITICAL
 MANY = 300
-
-
-def check_of(service_id, status=PASSING, output=""):
-    return replace(check(f"service:{service_id}", status, output), service_id=service_id)
 
 
 class Pair:

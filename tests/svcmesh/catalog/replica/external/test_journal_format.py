@@ -14,13 +14,8 @@ from svcmesh.catalog.replica.external.journal_format import (
     fits_unpacked_untrusted,
     replay_untrusted,
 )
+from tests.svcmesh.catalog.replica.external.recorded import VALUES_OF_1_2_0
 from tests.svcmesh.catalog.replica.external.stores import entry, key, origin
-
-VALUES_OF_1_2_0 = {
-    "r1": b"mKChcqJkYqlzL3JvdXRpbmcBAc8Bi8/lopgAAMQTmaJkYqJkYpGSomRiAZAAAaDCwg==",
-    "v1": b"lKlzL3JvdXRpbmcBAQA=",
-}
-"""The policy `db`, and the version of its writer."""
 
 
 def transaction(writer, *entries, **fields):

@@ -3,7 +3,6 @@
 from collections import Counter
 
 import pytest
-from msgspec.structs import replace
 
 from gossip.swim.hubs.topology import Role
 from svcmesh.catalog.replica.changes import SendCatalog
@@ -12,16 +11,13 @@ from svcmesh.catalog.replica.messages import Delay, Pages, Relay, Wants
 from svcmesh.catalog.replica.repair import gaps
 from svcmesh.catalog.replica.sending.tree import BroadcastTree
 from tests.svcmesh.catalog.replica.firewalled import FirewalledAgent
+from tests.svcmesh.catalog.replica.repair.helpers import write
 from tests.svcmesh.catalog.replica.replicas import Cluster
 from tests.svcmesh.catalog.replica.rows import service
 from tests.svcmesh.catalog.replica.scripted import SLOW, Agent, announcement, broadcast, page
 
 AT_ONCE_S = 0.006
 NOTHING = Pages((), is_answer=True)
-
-
-def write(seq, writer="a", *, is_external=False, **fields):
-    return replace(page(writer, seq, service(f"web{seq}"), is_external=is_external), **fields)
 
 
 def requests(agent, seconds=AT_ONCE_S):

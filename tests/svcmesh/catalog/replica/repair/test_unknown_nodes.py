@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.svcmesh.catalog.replica.local_states import summary
-from tests.svcmesh.catalog.replica.repair.test_anti_entropy import Agent
+from tests.svcmesh.catalog.replica.repair.agents import Agent
 
 
 def starting_agent(*, has_list):

@@ -1,7 +1,6 @@
 """Which WAN pools a new cluster refuses, and which servers are excluded from requests."""
 
 import asyncio
-from dataclasses import replace
 from unittest.mock import AsyncMock, Mock
 
 import msgspec
@@ -9,23 +8,11 @@ import pytest
 
 from gossip.serf.events import MemberStatus
 from gossip.types import Address
-from svcmesh.cluster.lan.tags import STORE_TAG, wan_tags
 from svcmesh.cluster.wan.names.name_guard import NameGuard
 from svcmesh.cluster.wan.names.name_refusal import NameRefusals
 from svcmesh.cluster.wan.names.refusal_notices import REFUSAL_NOTICE, Claimant
-from svcmesh.cluster.wan.topology import wan_servers
 from tests.support.virtual import in_virtual_time
-from tests.svcmesh.cluster.lan.test_lan import member
-
-
-def server(number, cluster, datacenter="dc1", **fields):
-    tags = {"dc": datacenter, "id": str(number), "port": "8300", STORE_TAG: f"1:{cluster}"}
-    found = member(f"s{number}.{datacenter}", svcmesh="1.9.0", **wan_tags(tags))
-    return replace(found, address=Address(f"10.0.0.{number}", 8302), **fields)
-
-
-def listed(*members):
-    return wan_servers(members, lambda _: None, here=None)
+from tests.svcmesh.cluster.wan.names.wan_members import listed, server
 
 
 def guard_and_refusals(cluster="a", *, lan=(), wan=(), is_dev=False, answers=True):

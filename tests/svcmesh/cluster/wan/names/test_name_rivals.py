@@ -17,7 +17,7 @@ from svcmesh.cluster.wan.names.name_guard import (
 from svcmesh.cluster.wan.names.refusal_notices import Claimant
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.scripted_gossip import FAILED, LanAgent
-from tests.svcmesh.cluster.wan.names.test_name_guard import listed, server
+from tests.svcmesh.cluster.wan.names.wan_members import listed, server
 
 HOLDER, SECOND = server(3, "c", "dc2"), server(4, "d", "dc2")
 FAILED_HOLDER = replace(HOLDER, status=FAILED)

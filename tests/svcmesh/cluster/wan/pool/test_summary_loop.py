@@ -17,7 +17,7 @@ from tests.svcmesh.cluster.scripted_gossip import (
     LEFT,
     server,
 )
-from tests.svcmesh.cluster.wan.summaries.test_machine import Counts, changes_message
+from tests.svcmesh.cluster.wan.summaries.servers import Counts, changes_message
 
 REMOTE = server("x.dc2", dc="dc2")
 

@@ -13,8 +13,8 @@ from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.cluster.wan.pool import wan
 from svcmesh.cluster.wan.pool.learning import ListWanPeers
 from svcmesh.cluster.wan.topology import DcServer
-from tests.svcmesh.catalog.test_readiness import readiness_in
-from tests.svcmesh.cluster.lan.test_lan import member
+from tests.svcmesh.catalog.helpers import readiness_in
+from tests.svcmesh.cluster.lan.fake_gossip import member
 
 
 @pytest.mark.parametrize(

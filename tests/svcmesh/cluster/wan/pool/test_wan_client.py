@@ -16,7 +16,7 @@ from svcmesh.cluster.wan.topology import DcPlace, ListPlaces
 from svcmesh.errors import JoinError
 from svcmesh.net.rpc import ErrorCode, RpcError, RpcRefusedError
 from tests.svcmesh.api.fakes import member
-from tests.svcmesh.dns.test_remote import RemoteDatacenter
+from tests.svcmesh.dns.remote_datacenter import RemoteDatacenter
 from tests.svcmesh.net.rpc.simulated_pool import IdleWatchdog
 
 

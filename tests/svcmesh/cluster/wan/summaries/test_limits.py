@@ -5,7 +5,7 @@ import pytest
 from svcmesh.cluster.wan.summaries.codec import Position, Want
 from svcmesh.cluster.wan.summaries.machine import GONE_MAX, SummariesConfig
 from svcmesh.cluster.wan.summaries.table import NAME_BYTES_MAX
-from tests.svcmesh.cluster.wan.summaries.test_machine import Counts, Server, changes_message
+from tests.svcmesh.cluster.wan.summaries.servers import Counts, Server, changes_message
 
 
 def test_service_whose_name_no_receiver_would_accept_is_omitted():

@@ -6,7 +6,7 @@ import pytest
 
 from svcmesh.cluster.wan.summaries.codec import Position, Positions
 from svcmesh.cluster.wan.summaries.machine import Peer, SummariesConfig
-from tests.svcmesh.cluster.wan.summaries.test_machine import (
+from tests.svcmesh.cluster.wan.summaries.servers import (
     FAR,
     NEIGHBOUR,
     Counts,

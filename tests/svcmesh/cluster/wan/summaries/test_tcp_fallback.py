@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from svcmesh.cluster.wan.summaries.machine import Peer, Send, Summaries
-from tests.svcmesh.cluster.wan.summaries.test_machine import WALL_MS, Counts
+from tests.svcmesh.cluster.wan.summaries.servers import WALL_MS, Counts
 
 PEERS = [Peer("a.dc1", "dc1", "a"), Peer("b.dc2", "dc2", "b")]
 Drops = Callable[[Send], bool]

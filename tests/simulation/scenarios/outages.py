@@ -1,0 +1,32 @@
+"""Asks for a name, and reads the outages that follow."""
+
+EXPIRING = {"TTL": "1h", "Status": "passing", "DeregisterCriticalServiceAfter": "1m"}
+
+
+def outages(node, state="outage"):
+    """Return the services in a state, on which `doctor` and both kinds of metrics must agree."""
+    details = node.get("agent/doctor")["Details"]
+    names = [one["Name"] for one in details if one["Severity"] == state and one["Name"]]
+    lines = node.http("GET", "agent/metrics/services").text.splitlines()
+    alerting = [
+        one for one in lines if one.startswith(f"consul_service_{state}") and one[-1] == "1"
+    ]
+    assert [line.split('"')[1] for line in alerting] == names
+    gauges = node.get("agent/metrics")["Gauges"]
+    counted = [one for one in gauges if one["Labels"].get("severity") == state]
+    assert sum(one["Value"] for one in counted if one["Labels"]["subject"] != "store") == len(names)
+    return names
+
+
+def withdrawn(node):
+    assert outages(node) == []
+    return outages(node, "withdrawn")
+
+
+def keep_asking(cluster, node, seconds, name="web.service"):
+    for _ in cluster.during(seconds, every_s=3):
+        node.dns(name)
+
+
+def reasons(node, name):
+    return [one["Reason"] for one in node.get(f"agent/why/service/{name}?former")["Former"]]
