@@ -1,4 +1,4 @@
-"""Installs conda-forge's Python in a directory: `download_python.py VERSION DIRECTORY`.
+"""Installs conda-forge's Python: `download_python.py VERSION DIRECTORY [PACKAGE...]`.
 
 The Makefile runs this with the system's Python, if that is too old for svcmesh.
 """
@@ -10,10 +10,9 @@ import sys
 from rattler import VirtualPackage, install, solve
 
 
-async def main(version: str, directory: str) -> None:
-    packages = await solve(
-        ["conda-forge"], [f"python={version}"], virtual_packages=VirtualPackage.detect()
-    )
+async def main(version: str, directory: str, *others: str) -> None:
+    specs = [f"python={version}", *others]
+    packages = await solve(["conda-forge"], specs, virtual_packages=VirtualPackage.detect())
     await install(packages, directory, show_progress=False)
 
 
