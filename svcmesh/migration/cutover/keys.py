@@ -6,7 +6,6 @@ have changed.
 """
 
 import asyncio
-import os
 import re
 from base64 import b64decode
 from collections.abc import Iterator, Mapping, Sequence
@@ -16,6 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from svcmesh.lib.golang.urls import key_path
 from svcmesh.lib.loop.threads import in_thread
+from svcmesh.lib.prefixes import common_prefix
 from svcmesh.migration.cutover.consul import ConsulCluster
 from svcmesh.migration.cutover.raw_names import find_rows
 from svcmesh.net.http.encoding import REPLACEMENT_CHAR, replace_surrogates
@@ -147,7 +147,7 @@ def _groups(names: Sequence[str], size_max: int) -> Iterator[_Group]:
     """Split the sorted `names` into prefix groups, of at most `size_max` keys where possible."""
     if not names:
         return
-    common = os.path.commonprefix((names[0], names[-1]))  # noqa: RUF071  # no paths
+    common = common_prefix((names[0], names[-1]))
     readable = "".join(takewhile(str.isprintable, _NOT_IN_URLS.split(common)[0]))
     if readable != common or len(names) == 1:
         yield _Group(readable, is_key=readable == common)
