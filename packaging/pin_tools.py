@@ -13,7 +13,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
 HEADER = "# The versions that `make test` and `make site` install. `make pins` writes this file.\n"
-KEPT_BOUNDS = ("cryptography",)
+KEPT_BOUNDS = ("cryptography", "google-re2")
 """See the comment in `pyproject.toml`."""
 
 
