@@ -14,10 +14,11 @@ from svcmesh.catalog.records import HealthStatus
 from svcmesh.catalog.view.change_entries import START_S, Change, ChangeKind, Subject, subject_of
 
 
-def judge_starts(changes: Iterable[Change]) -> Iterator[Change]:
+def judge_starts(changes: Iterable[Change], *, now_utc: float = inf) -> Iterator[Change]:
     """Yield `changes`, given newest first, with `is_starting` only on the starts that were short.
 
     A start that outlasts `START_S` or the newest of `changes` is a failure, and is listed once.
+    With `now_utc`, the start of a new instance is not listed until it has lasted that long.
     """
     ended_utc: dict[Subject, float] = {}
     listed: set[Subject] = set()
@@ -29,7 +30,9 @@ def judge_starts(changes: Iterable[Change]) -> Iterator[Change]:
             yield change
             continue
         check, judged = subject_of(change), change
-        if change.may_be_starting and ended_utc.get(check, inf) - change.at_utc > START_S:
+        is_new_instance = change.is_starting and not change.was_present
+        lasted_s = ended_utc.get(check, now_utc if is_new_instance else inf) - change.at_utc
+        if change.may_be_starting and lasted_s > START_S:
             is_new = change.is_new or (check not in listed and _is_change(change, away_since_utc))
             judged = replace(change, is_starting=False, is_new=is_new)
         elif change.may_be_starting and not change.is_starting:

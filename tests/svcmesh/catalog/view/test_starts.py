@@ -46,3 +46,12 @@ def at(seconds, change, **fields):
 def test_only_a_short_start_is_excused_and_a_long_one_is_listed_once(changes, expected):
     judged = reversed([*judge_starts(reversed(changes))])
     assert [(one.is_starting, one.is_new) for one in judged if one.new == "critical"] == expected
+
+
+@pytest.mark.parametrize(
+    ("change", "now_utc", "is_listed"),
+    [(STARTING, 60, False), (STARTING, 61, True), (UNRUN, 1, True)],
+)
+def test_latest_changes_omit_only_a_new_instance_that_may_still_start(change, now_utc, is_listed):
+    (judged,) = judge_starts([change], now_utc=now_utc)
+    assert judged.is_new is is_listed
