@@ -1,8 +1,8 @@
 """Decides in hindsight which critical checks were only starting. No I/O.
 
 When an entry of the change log is written, it is not known whether its check is about to pass. So
-each such entry is judged when the log is read, and a check that is still critical always counts as
-failing, as it does for DNS.
+each such entry is judged when the log is read, and a check that is still critical counts as
+failing, as it does for DNS. Only the list of latest changes waits for a new instance to start.
 """
 
 from collections.abc import Iterable, Iterator
