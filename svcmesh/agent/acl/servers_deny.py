@@ -145,15 +145,17 @@ class ServerPolicy:
     def _stop_if_others_deny(self, servers: Sequence[Member]) -> None:
         """Stop this server if most of the others deny, including those that it has yet to meet.
 
-        It has no vote itself, or it would tie with a single server that denies.
+        It has no vote itself, or it would tie with a single server that denies. Nor do the servers
+        that join an existing cluster together with it, because they may have the same mistake.
         """
         others = [one for one in servers if one.name != self._config.node_name]
-        live = (one for one in others if one.status is MemberStatus.ALIVE)
+        in_cluster = [one for one in others if StoreTag.unpack(one.tags.get(STORE_TAG, "")).group]
+        voters = in_cluster or others
+        live = (one for one in voters if one.status is MemberStatus.ALIVE)
         if not any(denies_by_default(one.tags) for one in live):
             return  # The failed servers may have missed that ACLs were turned off.
-        has_cluster = any(StoreTag.unpack(one.tags.get(STORE_TAG, "")).group for one in others)
-        expected = self._voter_count() or (0 if has_cluster else self._config.bootstrap_expect)
-        if self._most_deny(others, unseen=max(0, expected - 1 - len(others))):
+        expected = self._voter_count() or (0 if in_cluster else self._config.bootstrap_expect)
+        if self._most_deny(voters, unseen=max(0, expected - 1 - len(voters))):
             self._save(verdict=True)
             self._stop(SERVER_REFUSAL)
 
