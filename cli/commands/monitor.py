@@ -46,5 +46,5 @@ def monitor(
             raise CommandError(f"Error starting monitor: {error}") from None
     raise CommandError(
         "\nRemote side ended the monitor! This usually means that the\n"
-        "remote side has exited or crashed."
+        "remote side has exited or crashed, or no longer accepts the ACL token."
     )
