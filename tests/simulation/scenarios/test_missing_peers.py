@@ -117,6 +117,26 @@ def test_last_agent_of_a_planned_shutdown_still_expects_the_others(cluster):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("ending", ["power cut while leaving", "pruned after leaving"])
+def test_last_peer_that_leaves_by_itself_is_expected_back(cluster, ending):
+    c1, c2 = cluster.start("c1 c2")
+    c1.settings["retry_join"] = [c2.ip]
+    cluster.advance(3)
+    if ending == "power cut while leaving":
+        c2.begin("PUT", "agent/leave")
+        cluster.advance(0.2)
+        c2.power_off()
+    else:
+        c2.leave()
+        cluster.advance(3)
+        c1.put("agent/force-leave/c2?prune")
+    cluster.advance(30)
+    c1.restart()
+    cluster.advance(25)
+    assert c1.dns("db.service") == SERVFAIL
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("repair", ["heal", "force-leave"])
 def test_doctor_names_the_clients_that_a_sole_server_cannot_reach(cluster, restarts, repair):

@@ -109,13 +109,14 @@ async def test_restart_is_announced_only_to_live_peers_and_gets_time_to_spread(s
 async def test_force_leave_accepts_only_members_and_former_peers():
     agent = await LanAgent({LAN_FILES.peers: peers_file("former")}).start()
     agent.gossip.see(client("left", LEFT))
-    agent.pool.on_force_leave = (removed := []).append
+    removed = {}
+    agent.pool.on_force_leave = removed.__setitem__
     agent.state.note_change.reset_mock()
     for name in "left", "former":
         agent.pool.force_leave(name, prune=True)
     with pytest.raises(UnknownMemberError):
         agent.pool.force_leave("former", prune=True)
-    assert removed == ["left", "former"]
+    assert removed == {"left": True, "former": False}
     agent.state.note_change.assert_called()
 
 
