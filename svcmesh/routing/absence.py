@@ -161,6 +161,12 @@ def instances_of(view: CatalogView, selectors: Iterable[Selector]) -> list[Servi
     ]
 
 
+def is_known(view: CatalogView, log: ChangeLog, service: str, tag: str | None = None) -> bool:
+    """Return whether a name has an instance, healthy or not, or this agent has seen one leave."""
+    name = Selector(service.lower(), tag)
+    return bool(instances_of(view, [name])) or log.departure(name.service, tag) is not None
+
+
 def local_targets(policy: RoutingRecord, datacenter: str) -> list[Selector]:
     """Return the targets and failovers in `datacenter` to which a policy can send traffic."""
     targets = (one for stage in stages_of(policy, datacenter) for one in stage.targets)

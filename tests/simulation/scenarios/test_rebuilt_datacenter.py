@@ -87,3 +87,19 @@ def test_server_that_is_rebuilt_in_place_gives_no_nxdomain_before_its_clients_re
     assert answers == [SERVFAIL] * len(answers)
     cluster.heal()
     cluster.wait_until(lambda: s1.dns("db.service.dc2").values == [82], within_s=60)
+
+
+@pytest.mark.parametrize("withdrawal", ["maintenance/own?enable=true", "deregister/own"])
+def test_withdrawn_instance_of_the_new_server_is_not_served_as_a_last_result(cluster, withdrawal):
+    s1, t1 = cluster.start("s1 t1", **FAST_WAN)
+    failover = {"Service": "own", "Failover": {"Datacenters": ["dc2"]}}
+    s1.post("query", {"Name": "own", "Service": failover})
+    lose(cluster, t1)
+    t7 = start_new_server(cluster)
+    t7.register("own", 84, ID="own")
+    names = "own.service.dc2", "own.query"
+    cluster.wait_until(lambda: all(s1.dns(name).values == [84] for name in names))
+    t7.put(f"agent/service/{withdrawal}")
+    cluster.advance(5)
+    assert [s1.dns(name) for name in names] == [NXDOMAIN, NXDOMAIN]
+    assert s1.dns("other.own.service.dc2") == s1.dns("missing.service.dc2") == SERVFAIL
