@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from dnsserver import names
 from dnsserver.wire.records import A
-from svcmesh.lib.domains import CONSUL_DOMAIN, DEFAULT_DOMAIN
+from svcmesh.lib.domains import CONSUL_DOMAIN, DEFAULT_DOMAIN, escape_labels, unescape
 
 
 class ServiceName(NamedTuple):
@@ -45,7 +45,7 @@ def interpret(text: str, tag: str, datacenter: str, domains: Iterable[str]) -> I
     elif name.datacenter and datacenter.lower() not in ("", name.datacenter):
         problem = f'its datacenter differs from dc="{datacenter}"'
     else:
-        service = ".".join(filter(None, (name.tag, name.service)))
+        service = unescape(".".join(filter(None, (name.tag, name.service))))
         found = ServiceName(service, tag, name.datacenter or datacenter, name.port or "")
         return Interpretations([literal, *_with_tags(found)])
     return Interpretations([*_with_tags(literal)], problem)
@@ -59,7 +59,7 @@ def _labels_before_domain(text: str, domains: Iterable[str]) -> list[bytes] | No
     name = f"{text.lower().removesuffix('.')}."
     for domain in sorted({*domains, CONSUL_DOMAIN, DEFAULT_DOMAIN}, key=len, reverse=True):
         if name.endswith(f".{domain}"):
-            return name.removesuffix(f".{domain}").encode().split(b".")
+            return escape_labels(name.removesuffix(f".{domain}"))
     return None
 
 

@@ -54,6 +54,7 @@ def address() -> Iterator[str]:
         put("agent/service/register", {"Name": "web", "Ports": ports})
         put("agent/service/register", {"Name": "jobs.svcmesh", "Port": 8})
         put("agent/service/register", {"Name": "svcmesh", "Tags": ["blue"], "Port": 9})
+        put("agent/service/register", {"Name": "größe", "Tags": ["é"], "Port": 10})
         put("routing/replica.db", {"Failover": ["primary.db"]})
         put("routing/shop", {"Failover": ["v2"]})
         yield agent.address
@@ -98,6 +99,7 @@ def render(address: str, folder: Path, expression: str, token: str = ROOT) -> by
         ("'web.service.admin.port.consul'", b"7"),
         ("'_web._tcp.dc1.dc.admin.port.prod.example.'", b"7"),
         ("'api.v2.service.consul'", b"3"),
+        ("'é.Größe.service.consul'", b"10"),
         ("'jobs.svcmesh'", b"8"),
         ("'blue.svcmesh'", b"9"),
         ("'db.service'", b""),
