@@ -24,8 +24,9 @@ CHANGES: Final = {
 }
 """The HTTP method and the progress message of each change."""
 
-_FAILED: Final = 4
-"""Serf's number for the status of a failed member."""
+LEFT: Final = 3
+FAILED: Final = 4
+"""Serf's numbers for the status of a member."""
 _TO_FINISH: Final = (
     "run -list, then -install and -use with one of the keys, and -remove with each other key"
 )
@@ -42,8 +43,8 @@ def list_members(client: Client, *, is_wan: bool) -> list[Json]:
     return [*client.get("/v1/agent/members", [("wan", "1")] if is_wan else [])]
 
 
-def failed_names(members: Sequence[Json]) -> str:
-    return ", ".join(sorted(one["Name"] for one in members if one["Status"] == _FAILED))
+def names_with(status: int, members: Sequence[Json]) -> str:
+    return ", ".join(sorted(one["Name"] for one in members if one["Status"] == status))
 
 
 class KeyRotation:
@@ -84,9 +85,18 @@ class KeyRotation:
         except ApiError as error:
             advice = f"The rotation is unfinished, but the pool works. To finish it, {_TO_FINISH}."
             raise CommandError(f"error: {error}\n{advice}") from error
+        self._warn_of_left_members()
         if skips_wan:
             echo(f"Note: {_WAN_UNCHANGED}", err=True)
         return new
+
+    def _warn_of_left_members(self) -> None:
+        """A client agent also leaves when it is stopped for a reboot."""
+        with suppress(ApiError):
+            if left := names_with(LEFT, list_members(self._client, is_wan=self._is_wan)):
+                echo(
+                    f"Warning: members that have left need the new key to return: {left}", err=True
+                )
 
     def _change(self, action: str, key: str) -> bool:
         """Send a change to all members, and return whether the agent has skipped the WAN pool."""
@@ -137,7 +147,7 @@ class KeyRotation:
                 "this command cannot see whether members have failed. It needs node:read on all "
                 "nodes, and with -wan a server agent. To rotate the key anyway, add -force"
             )
-        if failed := failed_names(members):
+        if failed := names_with(FAILED, members):
             raise RotationRefusedError(
                 f"these failed members would be locked out: {failed}\n"
                 "Start them, remove them with `svcmesh force-leave`, or add -force."

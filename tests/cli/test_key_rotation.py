@@ -47,6 +47,7 @@ def test_rotation_prints_only_the_new_key(run: Run, api: StubApi, flags, before,
     serve_keys(api, before, installed)
     result = run("keyring", "-rotate", *flags)
     assert (result.status, result.out, changes(api)) == (0, "new\n", ROTATED)
+    assert "need the new key to return: left\n" in result.err
     for one in api.requests:
         is_listing = one.method == "GET" and not one.path.startswith(MEMBERS)
         assert ("wan=1" in one.path) == (bool(flags) and not is_listing)
