@@ -45,6 +45,7 @@ def test_containers_stay_in_dns_while_the_agent_and_docker_restart(sandbox, dock
     start_agent(sandbox)
     for name, options in SERVICES.items():
         start_service(docker, name, *options)
+    assert not resolve("svcmesh-8500", HOST_IP), "the agent has registered its own container"
     with always_in_dns(*SERVICES, server=HOST_IP):
         docker("restart", "agent")
         start_service(docker, "first")
