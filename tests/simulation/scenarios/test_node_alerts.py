@@ -101,6 +101,20 @@ def test_flapping_service_warns_unless_it_settles(cluster, is_in_use, failures, 
     assert_alerts(cluster, s1, expected, every_minute=toggle)
 
 
+def test_flapping_that_ends_just_before_the_alert_is_not_prolonged(cluster):
+    (s1,) = cluster.start("s1")
+    s1.register("db", 5432)
+    failures = iter(range(5))
+
+    def fail_briefly():
+        if next(failures, None) is not None:
+            for verb in "fail", "pass", "fail", "pass":
+                s1.put(f"agent/check/{verb}/service:db")
+                cluster.advance(1)
+
+    assert_alerts(cluster, s1, [], every_minute=fail_briefly)
+
+
 @pytest.mark.parametrize("is_stopped", [False, True])
 def test_host_in_maintenance_warns_only_that_it_has_failed(cluster, is_stopped):
     s1, c1 = start(cluster)
