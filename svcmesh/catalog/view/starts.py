@@ -19,20 +19,23 @@ def judge_starts(changes: Iterable[Change], *, now_utc: float = inf) -> Iterator
 
     A start that outlasts `START_S` or the newest of `changes` is a failure, and is listed once.
     With `now_utc`, the start of a new instance is not listed until it has lasted that long.
+    One that ended while this agent was down lasted only as long as the agent saw it.
     """
     ended_utc: dict[Subject, float] = {}
     listed: set[Subject] = set()
-    away_since_utc = inf
+    away_since_utc = away_until_utc = inf
     for change in changes:
         if change.what is ChangeKind.AWAY:
-            away_since_utc = change.first_utc
+            away_since_utc, away_until_utc = change.first_utc, change.at_utc
         if not change.check_id:
             yield change
             continue
         check, judged = subject_of(change), change
         is_new_instance = change.is_starting and not change.was_present
-        lasted_s = ended_utc.get(check, now_utc if is_new_instance else inf) - change.at_utc
-        if change.may_be_starting and lasted_s > START_S:
+        end_utc = ended_utc.get(check, now_utc if is_new_instance else inf)
+        if check in ended_utc and away_since_utc < end_utc <= away_until_utc:
+            end_utc = away_since_utc
+        if change.may_be_starting and end_utc - change.at_utc > START_S:
             is_new = change.is_new or (check not in listed and _is_change(change, away_since_utc))
             judged = replace(change, is_starting=False, is_new=is_new)
         elif change.may_be_starting and not change.is_starting:
