@@ -201,6 +201,13 @@ def test_description_with_several_lines_is_read_only(agent, open_tab):
     assert page.run(f"{field('Description')}.readOnly")
 
 
+def test_selector_that_ends_in_a_line_break_can_be_edited(agent, open_tab):
+    _, fields = ACL_RECORDS["binding-rule"]
+    id_ = agent.put("acl/binding-rule", **fields | {"Selector": fields["Selector"] + "\n"})["ID"]
+    page = open_tab(f"dc1/acls/binding-rules/{id_}", "Selector")
+    assert not page.run(f"{field('Selector')}.readOnly")
+
+
 def test_query_name_of_only_spaces_is_rejected_by_name(open_tab):
     page = open_tab("dc1/queries/create", "Service")
     enter(page, "Name", "  ")

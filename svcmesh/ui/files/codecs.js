@@ -5,9 +5,10 @@
 
 import { isEmpty } from "./fields.js";
 
-export const TEXT = { read: (value) => value ?? "", write: (text) => text.trim() };
+/** A value from a here document ends in a line break, which an input cannot show. */
+export const TEXT = { read: (value) => (value ?? "").replace(/[\r\n]+$/, ""), write: (text) => text.trim() };
 /** For text in which leading and trailing spaces are valid. */
-export const VERBATIM = { ...TEXT, write: (text) => text };
+export const VERBATIM = { read: (value) => value ?? "", write: (text) => text };
 export const CHECKBOX = { read: Boolean, write: (isChecked) => isChecked };
 export const NUMBER = { read: (value) => value || "", write: Number };
 
@@ -38,9 +39,9 @@ export const DURATION = {
 };
 
 /** Return whether `value` survives being shown in an input and written back. An input has one line. */
-export function roundTrips({ read, write }, value) {
-  const text = read(value);
-  return !/[\r\n]/.test(text) && contentOf(write(text)) === contentOf(value);
+export function roundTrips(codec, value) {
+  const text = codec.read(value);
+  return !/[\r\n]/.test(text) && (codec === TEXT || contentOf(codec.write(text)) === contentOf(value));
 }
 
 /** Encode a value without its empty fields, and without the IDs that follow from a template's name. */

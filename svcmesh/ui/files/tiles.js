@@ -21,7 +21,8 @@ export const stateOf = (host) => (Object.hasOwn(HOST_STATES, host.State) ? host.
 /** Return a host's state as a phrase that can follow its name. */
 export function describeState(host) {
   const state = stateOf(host);
-  return `${["failing", "warning"].includes(state) ? "alive, " : ""}${HOST_STATES[state]}`;
+  const prefix = host.Role === "external" ? "external, " : "alive, ";
+  return `${["failing", "warning"].includes(state) ? prefix : ""}${HOST_STATES[state]}`;
 }
 
 /** Render a state's symbol outside the map. */
