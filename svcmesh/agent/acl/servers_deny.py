@@ -112,7 +112,7 @@ class ServerPolicy:
 
     def _count(self) -> None:
         self._is_count_due = False
-        if not self._lan.pool.is_started:
+        if not self._lan.pool.is_started or self._readiness.refusal == SERVER_REFUSAL:
             return
         present = self._present(self._lan.servers)
         # Consul servers count only if they run and are alone: a cutover leaves them as failed.
@@ -120,7 +120,9 @@ class ServerPolicy:
             one for one in present if one.status is MemberStatus.ALIVE
         ]
         if self._config.is_open_by_omission and self._is_joining():
-            self._stop_if_others_deny(servers)
+            if self._others_deny(servers):
+                self._exit()
+                return
         elif servers:
             self._follow_servers(servers)
         elif self._follows_peers and self._readiness.is_ready:
@@ -142,8 +144,8 @@ class ServerPolicy:
         self.denies = verdict and not self._config.server
         self._save(verdict=verdict)
 
-    def _stop_if_others_deny(self, servers: Sequence[Member]) -> None:
-        """Stop this server if most of the others deny, including those that it has yet to meet.
+    def _others_deny(self, servers: Sequence[Member]) -> bool:
+        """Return whether most other servers deny, including those that this one has yet to meet.
 
         It has no vote itself, or it would tie with a single server that denies. Nor do the servers
         that join an existing cluster together with it, because they may have the same mistake.
@@ -153,11 +155,15 @@ class ServerPolicy:
         voters = in_cluster or others
         live = (one for one in voters if one.status is MemberStatus.ALIVE)
         if not any(denies_by_default(one.tags) for one in live):
-            return  # The failed servers may have missed that ACLs were turned off.
+            return False  # The failed servers may have missed that ACLs were turned off.
         expected = self._voter_count() or (0 if in_cluster else self._config.bootstrap_expect)
-        if self._most_deny(voters, unseen=max(0, expected - 1 - len(voters))):
-            self._save(verdict=True)
-            self._stop(SERVER_REFUSAL)
+        return bool(self._most_deny(voters, unseen=max(0, expected - 1 - len(voters))))
+
+    def _exit(self) -> None:
+        self._save(verdict=True)
+        # The shutdown finishes the requests that are waiting for the sync.
+        self._readiness.set_refusal(SERVER_REFUSAL)
+        self._stop(SERVER_REFUSAL)
 
     def _save(self, *, verdict: bool) -> None:
         if verdict != self._is_saved:
