@@ -162,9 +162,13 @@ def instances_of(view: CatalogView, selectors: Iterable[Selector]) -> list[Servi
 
 
 def is_known(view: CatalogView, log: ChangeLog, service: str, tag: str | None = None) -> bool:
-    """Return whether a name has an instance, healthy or not, or this agent has seen one leave."""
+    """Return whether a name has an instance that is past its start, or has lost one."""
     name = Selector(service.lower(), tag)
-    return bool(instances_of(view, [name])) or log.departure(name.service, tag) is not None
+    are_starting = (
+        log.is_starting(row.node.owner, (check.record.id for check in row.checks))
+        for row in instances_of(view, [name])
+    )
+    return log.departure(name.service, tag) is not None or not all(are_starting)
 
 
 def local_targets(policy: RoutingRecord, datacenter: str) -> list[Selector]:

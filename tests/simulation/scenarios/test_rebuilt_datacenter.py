@@ -103,3 +103,13 @@ def test_withdrawn_instance_of_the_new_server_is_not_served_as_a_last_result(clu
     cluster.advance(5)
     assert [s1.dns(name) for name in names] == [NXDOMAIN, NXDOMAIN]
     assert s1.dns("other.own.service.dc2") == s1.dns("missing.service.dc2") == SERVFAIL
+
+
+def test_starting_instance_of_the_new_server_does_not_hide_those_of_the_clients(cluster):
+    s1, t1, d1 = cluster.start("s1 t1 d1", **FAST_WAN)
+    d1.register("web", 81)
+    cluster.wait_until(lambda: s1.dns("web.service.dc2").values == [81])
+    lose(cluster, t1)
+    start_new_server(cluster, services=[{"name": "web", "port": 84, "check": {"ttl": "1h"}}])
+    for _ in cluster.during(30, every_s=5):
+        assert s1.dns("web.service.dc2") == ("NOERROR", [81])
