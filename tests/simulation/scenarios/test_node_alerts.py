@@ -102,7 +102,8 @@ def test_flapping_service_warns_unless_it_settles(cluster, is_in_use, failures, 
 
 
 def test_flapping_that_ends_just_before_the_alert_is_not_prolonged(cluster):
-    (s1,) = cluster.start("s1")
+    s1, c1 = cluster.start("s1 c1")
+    c1.put("agent/maintenance?enable=true")
     s1.register("db", 5432)
     failures = iter(range(5))
 
