@@ -13,6 +13,8 @@ from svcmesh.catalog.records import HealthStatus, is_maintenance
 
 CHANGES_MIN: Final = 4
 QUIET_S: Final = 600.0
+STEADY_S: Final = QUIET_S / CHANGES_MIN
+"""A check that stays critical for this long has a failure of its own, apart from its flapping."""
 CHECKS_MAX: Final = 10_000
 """Maximum number of tracked checks. The most recently changed are retained."""
 
@@ -33,6 +35,10 @@ class Flaps(Struct):
     """Whether the check has been critical, rather than only warning."""
     text: str = ""
     """The check's output when it last changed to a non-passing status."""
+
+    def is_out(self, status: str, *, now_utc: float) -> bool:
+        """Return whether the check has been critical for too long to count as flapping."""
+        return status == HealthStatus.CRITICAL and now_utc - self.times[-1] >= STEADY_S
 
 
 class FlapDetector:
