@@ -1,4 +1,4 @@
-"""Agents without an `acl` block give their clients no privileges in a cluster that has ACLs."""
+"""Agents without ACLs give their clients no privileges in a cluster that has ACLs."""
 
 import base64
 import json
@@ -43,7 +43,7 @@ def assert_write_is_denied(through: Svcmesh) -> None:
 def test_forwarded_write_is_denied(tmp_path: Path, gossip: dict[str, object]) -> None:
     leader = agent(1, tmp_path, server=True, bootstrap_expect=1, acl=ACL, **gossip)
     joining = {"retry_join": [leader.address], "retry_interval": "1s", **gossip}
-    follower = agent(2, tmp_path, server=True, **joining)
+    follower = agent(2, tmp_path, server=True, acl={"enabled": False}, **joining)
     with killed_on_exit(leader, follower):
         wait_until(
             lambda: leader.http("/v1/kv/k", method="PUT", body=1, token=TOKEN), what="a write"
