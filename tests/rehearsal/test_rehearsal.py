@@ -130,15 +130,19 @@ def test_reboot_of_a_host_with_an_only_instance(site: Site) -> None:
 
 
 def test_gossip_key_rotation(site: Site) -> None:
+    file = "/etc/svcmesh.d/svcmesh.hcl"
+    commands = {
+        "encrypt": quoted("security.md", "svcmesh keyring -rotate"),
+        "encrypt_wan": quoted("security.md", "svcmesh keyring -rotate -wan"),
+    }
     with site.routine():
-        old = site.admin(r"""sed -n 's/^encrypt *= *"\(.*\)".*/\1/p' /etc/svcmesh.d/svcmesh.hcl""")
-        old, new = old.strip(), site.admin("svcmesh keygen").strip()
-        for step in "-install NEWKEY", "-use NEWKEY", "-remove OLDKEY":
-            command = quoted("security.md", f"svcmesh keyring {step}")
-            site.admin(command.replace("NEWKEY", new).replace("OLDKEY", old))
-        for host in site.hosts:
-            host.machine.shell(f"sed -i 's|{old}|{new}|' /etc/svcmesh.d/svcmesh.hcl")
-        assert old not in site.admin("svcmesh keyring -list")
+        for setting, command in commands.items():
+            old = site.admin(rf"""sed -n 's/^{setting} *= *"\(.*\)".*/\1/p' {file}""").strip()
+            new = site.admin(f"{command} 2>/dev/null").strip()
+            for host in site.hosts:
+                host.machine.shell(f"sed -i 's|{old}|{new}|' {file}")
+            listed = site.admin("svcmesh keyring -list")
+            assert (old in listed, new in listed) == (False, True)
 
 
 def test_token_rotation(site: Site) -> None:
