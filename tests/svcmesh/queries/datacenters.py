@@ -83,7 +83,7 @@ class Datacenters:
         if datacenter in self.failures:
             raise self.failures[datacenter]
         agent = self.agents.get(datacenter) or FakeAgent()
-        methods = QueryMethods(agent.queries, Readiness(Sync.COMPLETE)).methods
+        methods = QueryMethods(agent.queries, Readiness(Sync.COMPLETE), bool).methods
         return await handler_of(methods, method)(body, timeout_s)
 
 
