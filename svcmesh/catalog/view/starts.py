@@ -33,7 +33,7 @@ def judge_starts(changes: Iterable[Change], *, now_utc: float = inf) -> Iterator
         check, judged = subject_of(change), change
         is_new_instance = change.is_starting and not change.was_present
         end_utc = ended_utc.get(check, now_utc if is_new_instance else inf)
-        if check in ended_utc and away_since_utc < end_utc <= away_until_utc:
+        if away_since_utc < end_utc <= away_until_utc:
             end_utc = away_since_utc
         if change.may_be_starting and end_utc - change.at_utc > START_S:
             is_new = change.is_new or (check not in listed and _is_change(change, away_since_utc))
