@@ -18,8 +18,8 @@ pytestmark = pytest.mark.slow
 CLIENTS = "c1 c2 c3 c4 stay"
 RESTART = "wait 45; power_off c4; start c4; wait 20"
 DISTANCES = "0.09 0.03 0.2 0.15 0.28 0.06"
-NEAREST = ["dc3", "dc7"]
-"""The two nearest datacenters at those distances."""
+NEAREST = ["dc3", "dc7", "dc2"]
+"""The three nearest datacenters at those distances."""
 POLICIES = {"web.service", "db.service"}
 
 
@@ -100,13 +100,26 @@ def test_other_waits_after_a_new_name_or_address_are_found(cluster, monkeypatch,
 
 
 @pytest.mark.long
-def test_idle_policy_may_not_skip_its_first_datacenter_without_servers(cluster, monkeypatch):
+@pytest.mark.parametrize(
+    ("server_count", "steps", "skipped_count"),
+    [
+        (3, "fail servers; wait 25", 1),
+        (3, "fail servers; wait 25", 2),
+        (3, "wait 3; fail servers; wait 25", 1),
+        (1, "fail servers; wait 25", 1),
+        (3, "fail servers; wait 5; repair servers; wait 14", 1),
+    ],
+    ids=["second choice", "third choice", "name in use", "only server", "after the return"],
+)
+def test_policy_that_skips_its_first_datacenter_without_servers_is_found(
+    cluster, monkeypatch, server_count, steps, skipped_count
+):
     all_stages, idle, fail = evaluation._all_stages, sites.SiteSteps.idle, sites.SiteSteps.fail
-    skipped, chosen = NEAREST
+    skipped, chosen = NEAREST[:skipped_count], NEAREST[skipped_count]
 
     def farther_stages(policy, source, is_unreachable):
-        stages = all_stages(policy, source, lambda name: name == skipped or is_unreachable(name))
-        return (stage for stage in stages if skipped not in repr(stage))
+        stages = all_stages(policy, source, lambda name: name in skipped or is_unreachable(name))
+        return (stage for stage in stages if not any(name in repr(stage) for name in skipped))
 
     def look_up_and_idle(self, duration_s):
         for name in sorted(POLICIES):
@@ -119,7 +132,7 @@ def test_idle_policy_may_not_skip_its_first_datacenter_without_servers(cluster, 
 
     monkeypatch.setattr(sites.SiteSteps, "idle", look_up_and_idle)
     monkeypatch.setattr(sites.SiteSteps, "fail", fail_and_skip)
-    found = sites.run_schedule(cluster, f"sites 3 {DISTANCES}; idle 100; fail servers; wait 25")
+    found = sites.run_schedule(cluster, f"sites {server_count} {DISTANCES}; idle 100; {steps}")
     assert found.keys() >= POLICIES, found
 
 
