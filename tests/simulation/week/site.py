@@ -56,8 +56,7 @@ class Site:
         self.policies = {}
         """Each service's routing policies so far: when each was set, and the tags it selects."""
         self.starting_until = {}
-        """Until when each service was starting again from zero. Infinite while it is."""
-        self._started = set()
+        """Until when each service was starting from zero. Infinite while it is."""
         self._wan_gaps = []
         """The start and end of each restart of the only server of a datacenter."""
         self.downtime_s = Counter()
@@ -124,16 +123,17 @@ class Site:
 
     @contextmanager
     def first_start(self, *instances):
-        """Note which of the services, or of their tags, have nothing but `instances` to answer."""
+        """Note which of the services, or of their tags, have nothing but `instances` to answer.
+
+        Even a new service can then have an outage, because `check_downtime` looks it up:
+        docs/operate/monitoring.md#what-counts-as-an-outage
+        """
         services = [
             one.service
             for one in instances
             if all(other.serves_since == inf for other in self.find(one.service, tag=one.tag))
             or one.node.datacenter != "dc1"
-            # The very first start is no outage: docs/operate/monitoring.md#what-counts-as-an-outage
-            if one.service in self._started
         ]
-        self._started.update(one.service for one in instances)
         self.starting_until |= dict.fromkeys(services, inf)
         yield
         self.cluster.advance(PROPAGATION_S)
