@@ -109,10 +109,18 @@ def test_long_output_does_not_cut_off_the_name_of_its_check(open_tab, register, 
         assert is_uncovered(page, "Queue depth", selector), path
 
 
+@pytest.mark.parametrize("width", WIDTHS)
+def test_name_of_a_check_does_not_cut_off_its_output_on_the_nodes_page(open_tab, register, width):
+    register("h1", "web", "critical", "the queue is far too long, with 9000 jobs")
+    page = open_tab("dc1/nodes/h1", "Queue depth")
+    page.resize(width)
+    assert is_uncovered(page, "9000 jobs", ".rows")
+
+
 # The test below adds a second datacenter.
 
 
-@pytest.mark.parametrize("width", [*WIDTHS, 700, 320])
+@pytest.mark.parametrize("width", [*WIDTHS, 768, 700, 320])
 def test_header_shows_every_page(secondary, open_tab, width):
     page = open_tab("")
     page.resize(width)
@@ -120,3 +128,6 @@ def test_header_shows_every_page(secondary, open_tab, width):
     labels = [*page.text("header nav").split(), "Log out"]
     assert "Access" in labels
     assert [label for label in labels if not is_uncovered(page, label, "header")] == []
+    # Otherwise the header would cover the target of a link.
+    reserved = page.run("parseInt(getComputedStyle(document.documentElement).scrollPaddingTop)")
+    assert page.run("document.querySelector('#top').offsetHeight") <= reserved
