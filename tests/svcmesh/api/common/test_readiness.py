@@ -134,6 +134,8 @@ async def test_waiting_query_gets_no_empty_result_once_the_agent_is_alone() -> N
 async def test_woken_query_gets_a_cached_response_unless_the_agent_is_alone(monkeypatch, is_alone):
     shared = []
     monkeypatch.setattr(Request, "try_respond", lambda _, response: shared.append(response))
+    # On a busy machine, the request that fills the cache could use up its time slice.
+    monkeypatch.setattr("svcmesh.lib.loop.time_slicing.perf_counter", lambda: 0.0)
     agent, path = with_web(is_ready=True), "/v1/health/service/web"
     api = DirectApi(agent)
     index = (await api.get(path)).headers["X-Consul-Index"]
