@@ -2,6 +2,7 @@
 
 import pytest
 
+from svcmesh.acl.records import ANONYMOUS
 from tests.simulation.clients import NXDOMAIN, SERVFAIL
 from tests.simulation.node import FAILED
 
@@ -20,6 +21,8 @@ def lose(cluster, server):
 def start_new_server(cluster, name="t7", **settings):
     joins = {"retry_join": [], "retry_join_wan": [cluster["s1"].ip]}
     [server] = cluster.add(name, bootstrap_expect=1, **joins, **FAST_WAN, **settings)
+    if cluster.security:
+        cluster.security.configure(server)
     server.start()
     cluster.advance(8)
     return server
@@ -113,3 +116,20 @@ def test_starting_instance_of_the_new_server_does_not_hide_those_of_the_clients(
     start_new_server(cluster, services=[{"name": "web", "port": 84, "check": {"ttl": "1h"}}])
     for _ in cluster.during(30, every_s=5):
         assert s1.dns("web.service.dc2") == ("NOERROR", [81])
+
+
+def test_service_of_the_new_server_stops_resolving_once_acls_hide_it(cluster):
+    s1, t1 = cluster.start("s1 t1", secure=True, **FAST_WAN)
+    s1.put(f"acl/token/{ANONYMOUS}", {"Policies": []})
+    rules = 'node_prefix "" { policy = "read" } service "own" { policy = "read" }'
+    s1.put("acl/policy", {"Name": "own", "Rules": rules})
+    token = s1.put("acl/token", {"Policies": [{"Name": "own"}]})
+    lose(cluster, t1)
+    t7 = start_new_server(cluster)
+    cluster.advance(15)  # Until it has replicated the token.
+    t7.register("own", 84)
+    t7.post("query", {"Name": "own", "Service": {"Service": "own"}, "Token": token["SecretID"]})
+    cluster.wait_until(lambda: s1.dns("own.query.dc2").values == [84])
+    assert s1.dns("missing.service.dc2") == SERVFAIL
+    s1.delete(f"acl/token/{token['AccessorID']}")
+    cluster.wait_until(lambda: s1.dns("own.query.dc2") == NXDOMAIN, within_s=60)
