@@ -70,6 +70,7 @@ WRITES = [
     ("s1", "PUT catalog/deregister", {"Node": "deleted"}),
     ("s1", "POST query", {"Name": "near-web", "Service": {"Service": "web", "Tags": ["blue"]}}),
     ("c1", "PUT routing/web", {"Failover": ["blue.web"]}),
+    ("c1", "PUT routing/*", {"NearestN": 1}),
 ]
 
 STORE_READS = ["kv/?recurse", "session/list", "acl/policies", "acl/roles", "acl/tokens"]
