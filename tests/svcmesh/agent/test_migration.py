@@ -14,10 +14,10 @@ def consul(status=MemberStatus.ALIVE):
 
 def server(state, status=MemberStatus.ALIVE):
     """Return a svcmesh server in coexistence mode that advertises the cutover state `state`."""
-    return member("s1", status, role="node", svcmesh="1.11.0", svcmesh_server="1", counts=state)
+    return member("s1", status, role="node", svcmesh="2.0.0", svcmesh_server="1", counts=state)
 
 
-WITHOUT_BLOCK = member("s2", role="consul", svcmesh="1.11.0")
+WITHOUT_BLOCK = member("s2", role="consul", svcmesh="2.0.0")
 
 
 def config(hcl=""):

@@ -37,7 +37,7 @@ from svcmesh.store.forwarding import external_records
 from tests.svcmesh.store.forwarding.saved_records import new_catalog
 
 ROOT = Path(__file__).parents[3]
-RELEASE_1_11_0 = "bc8b04ee"
+RELEASE_2_0_0 = "a49293507"
 
 PLAIN = ServiceRecord("web-1", "web")
 NATIVE = MeshServiceRecord("web-1", "web", stands_for="web", is_native=True)
@@ -72,7 +72,7 @@ EXAMPLES: dict[str, ServiceRecord] = {
     "provisional_index": replace(PLAIN, provisional_index=7),
 }
 """For each field, in wire order, a valid service in which it is set."""
-FIELDS_OF_1_11 = 20
+FIELDS_OF_2_0 = 20
 NOT_IN_DEFINITIONS = ("given_empty", "create_index", "provisional_index")
 """Only `/v1/catalog/register` sets the first, and an agent adds the others when it publishes."""
 
@@ -108,13 +108,13 @@ def load_codec(source_of: Callable[[str], str]) -> ModuleType:
 
 @pytest.fixture(scope="module")
 def earlier() -> ModuleType:
-    """The encoder and decoder of release 1.11.0."""
+    """The encoder and decoder of release 2.0.0."""
 
     def source_of(path: str) -> str:
-        command = ["git", "-C", str(ROOT), "show", f"{RELEASE_1_11_0}:{path}"]
+        command = ["git", "-C", str(ROOT), "show", f"{RELEASE_2_0_0}:{path}"]
         done = subprocess.run(command, capture_output=True, text=True)
         if done.returncode:
-            pytest.skip(f"commit {RELEASE_1_11_0} is not in this clone")
+            pytest.skip(f"commit {RELEASE_2_0_0} is not in this clone")
         return done.stdout
 
     return load_codec(source_of)
@@ -130,7 +130,7 @@ def later() -> ModuleType:
 
 def test_every_field_has_an_example_and_keeps_its_position() -> None:
     assert tuple(EXAMPLES) == MeshServiceRecord.__struct_fields__
-    last = list(EXAMPLES)[FIELDS_OF_1_11 - 1]
+    last = list(EXAMPLES)[FIELDS_OF_2_0 - 1]
     assert last == "provisional_index", "append to OptionalServiceFields"
     unset = MeshServiceRecord("", "")
     assert [n for n, one in EXAMPLES.items() if getattr(one, n) == getattr(unset, n)] == []
@@ -168,15 +168,15 @@ def test_field_of_a_local_service_is_persisted(name: str) -> None:
 
 
 @every_record
-def test_release_1_11_reads_the_fields_that_it_knows(record: ServiceRecord, earlier) -> None:
-    known = list(EXAMPLES)[:FIELDS_OF_1_11]
+def test_release_2_0_reads_the_fields_that_it_knows(record: ServiceRecord, earlier) -> None:
+    known = list(EXAMPLES)[:FIELDS_OF_2_0]
     read = decode(bodies.encode_body(record), earlier)
     assert values(read) == {name: values(record)[name] for name in known}
 
 
 @pytest.mark.parametrize("suffix", ["", "-in-mesh"])
-@pytest.mark.parametrize("name", list(EXAMPLES)[:FIELDS_OF_1_11])
-def test_release_1_11_writes_the_same_bytes(name: str, suffix: str, earlier) -> None:
+@pytest.mark.parametrize("name", list(EXAMPLES)[:FIELDS_OF_2_0])
+def test_release_2_0_writes_the_same_bytes(name: str, suffix: str, earlier) -> None:
     raw = bodies.encode_body(RECORDS[name + suffix])
     assert earlier.encode_body(decode(raw, earlier)) == raw
 
@@ -197,7 +197,7 @@ def test_field_of_a_later_release_is_replicated_and_ignored_here(record, added, 
 
 
 @every_record
-def test_release_1_11_ignores_a_field_of_a_later_release(record, earlier, later) -> None:
+def test_release_2_0_ignores_a_field_of_a_later_release(record, earlier, later) -> None:
     raw = bodies.encode_body(record)
     extended = later.encode_body(replace(decode(raw, later), first="x"))
     assert values(decode(extended, earlier)) == values(decode(raw, earlier))

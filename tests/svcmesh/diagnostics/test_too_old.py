@@ -29,8 +29,8 @@ FACTS = Facts(
 @pytest.mark.parametrize(
     ("version", "expected"),
     [
-        *[(old, True) for old in ("0.1.0", "1.0.0", "1.1.0", "1.2.0", "1.9.0", "1.10.3")],
-        *[(new, False) for new in (OLDEST_SUPPORTED_RELEASE, __version__, "1.11.3", "10.0.0")],
+        *[(old, True) for old in ("0.1.0", "1.0.0", "1.1.0", "1.2.0", "1.9.0", "1.11.3")],
+        *[(new, False) for new in (OLDEST_SUPPORTED_RELEASE, __version__, "2.0.1", "10.0.0")],
         *[(unreadable, False) for unreadable in ("", "next", "1", "1.x.0", "1" * 5000 + ".0.0")],
     ],
 )

@@ -215,7 +215,7 @@ async def test_client_without_consul_servers_sends_no_request_before_the_cutover
     monkeypatch.setattr(LeaderWaitPolicy, "should_retry", lambda _: False)
     node = LocalNode("n1", OUR_ID, "dc1", epoch=1, index_start=1, expects_peers=False)
     catalog = Catalog(node, send=lambda *_: None, raise_epoch=lambda _: None)
-    members = [member("s1", role="consul", svcmesh="1.11.0", id="s1", store="3:g")]
+    members = [member("s1", role="consul", svcmesh="2.0.0", id="s1", store="3:g")]
     servers, calls, is_lacking = new_servers(lambda: members), Closed(policy=None), True
     store = new_consistent_store(
         OUR_ID, catalog, servers, calls, None, lacks_consul_servers=lambda: is_lacking

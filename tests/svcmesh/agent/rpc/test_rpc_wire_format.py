@@ -1,4 +1,4 @@
-"""RPCs have the bytes that 1.11.0 encodes, and their receivers ignore appended fields."""
+"""RPCs have the bytes that 2.0.0 encodes, and their receivers ignore appended fields."""
 
 import json
 from pathlib import Path
@@ -13,7 +13,7 @@ from svcmesh.net.rpc.packing import pack, unpack_untrusted
 from tests.svcmesh.agent.rpc.rpc_table import EXAMPLES, declared_rpcs, type_name
 from tests.svcmesh.net.rpc.wire import handler_of, received
 
-RECORDED = json.loads(Path(__file__).with_name("recorded-rpcs-1.11.0.json").read_text())
+RECORDED = json.loads(Path(__file__).with_name("recorded-rpcs-2.0.0.json").read_text())
 """Requests and responses in hexadecimal, with the meaning of each position of their arrays."""
 TYPES = {example.METHOD: type(example) for example in EXAMPLES}
 

@@ -115,10 +115,10 @@ async def test_global_services_are_filtered_by_the_callers_token() -> None:
 @pytest.mark.parametrize(
     ("status", "tags", "is_in_wan"),
     [
-        (MemberStatus.ALIVE, {"svcmesh": "1.11.0", "wan_join_port": "8302"}, True),
-        (MemberStatus.FAILED, {"svcmesh": "1.11.0", "wan_join_port": "8302"}, True),
-        (MemberStatus.LEFT, {"svcmesh": "1.11.0", "wan_join_port": "8302"}, False),
-        (MemberStatus.ALIVE, {"svcmesh": "1.11.0"}, False),
+        (MemberStatus.ALIVE, {"svcmesh": "2.0.0", "wan_join_port": "8302"}, True),
+        (MemberStatus.FAILED, {"svcmesh": "2.0.0", "wan_join_port": "8302"}, True),
+        (MemberStatus.LEFT, {"svcmesh": "2.0.0", "wan_join_port": "8302"}, False),
+        (MemberStatus.ALIVE, {"svcmesh": "2.0.0"}, False),
         (MemberStatus.ALIVE, {"wan_join_port": "8302"}, False),
     ],
 )
