@@ -282,14 +282,22 @@ class ConsulProxy:
         """Send a request to Consul. Return None if it was a blocking query that was interrupted.
 
         Raises:
-            ApiError: 500 if no Consul server responded.
+            ApiError: 500 if no Consul server responded, or 400 if Consul redirects a write.
         """
         try:
-            return await self._clients[datacenter].send(forwarded, index)
+            response = await self._clients[datacenter].send(forwarded, index)
         except ConsulUnreachableError as error:
             raise ApiError(500, f"No known Consul servers: {error}") from error
         except ConsulOutcomeUnknownError as error:
             raise ApiError(500, f"rpc error making call: {error}") from error
+        if response is not None and response.status == 301 and forwarded.method not in READS:
+            # Consul normalizes the path after decoding it, so it also redirects `a%2F%2Fb`.
+            raise ApiError(
+                400,
+                "Nothing was written: Consul serves this request, and redirects it to a path that "
+                "could name another key or ID. Correct the path",
+            )
+        return response
 
     async def _wait_for_active_store(self) -> ActiveStore:
         """Wait for any cutover or rollback to finish, and return the authoritative store.

@@ -125,6 +125,19 @@ def test_parameter_that_consul_would_ignore_is_rejected(method: str, target: str
     run(test)
 
 
+def test_redirect_from_consul_is_relayed_only_for_a_read():
+    async def redirect(_):
+        return FakeResponse(status=301, headers={"Location": "/v1/kv/a/b"})
+
+    async def test(agent, _):
+        assert (await agent.ask("GET", "/v1/kv/a%2F%2Fb")).status == 301
+        for method in ("PUT", "DELETE"):
+            with pytest.raises(ApiError, match="Nothing was written"):
+                await agent.ask(method, "/v1/kv/a%2F%2Fb")
+
+    run(test, redirect)
+
+
 @pytest.mark.parametrize(
     ("given", "default", "sent"),
     [("t", "d", "t"), ("", "d", "d"), ("", "", "anonymous")],
