@@ -150,6 +150,22 @@ async def test_compacted_history_returns_410(
         assert answer.text == "index 1 has been compacted: history begins at 2"
 
 
+async def test_index_beyond_the_store_returns_410(client: Client) -> None:
+    await client.put("/v1/kv/a", data=b"x")
+    index = int((await client.get("/v1/kv/a?changes")).headers["X-Consul-Index"])
+    for query in ("changes&wait=1ms&index", "revision"):
+        assert (await client.get(f"/v1/kv/a?{query}={index}")).status == 200
+        answer = await client.get(f"/v1/kv/a?{query}={index + 1}")
+        assert answer.status == 410
+        assert "beyond this store's history" in answer.text
+
+
+async def test_follower_can_start_on_an_empty_store(client: Client) -> None:
+    index = (await client.get("/v1/kv/?recurse&changes")).headers["X-Consul-Index"]
+    assert (await client.get(f"/v1/kv/?recurse&revision={index}")).status == 404
+    assert (await client.get(f"/v1/kv/?recurse&changes&wait=1ms&index={index}")).json == []
+
+
 async def test_an_earlier_revision_is_read(client: Client) -> None:
     await client.put("/v1/kv/a", data=b"old")
     await client.put("/v1/kv/a", data=b"new")
