@@ -47,7 +47,7 @@ def test_denial_says_how_to_pass_a_token_only_if_one_is_missing(
     run: Run, api: StubApi, flags: tuple[str, ...], body: str, is_advised: bool
 ) -> None:
     api.answer("/v1/kv/a", body, status=403)
-    assert ("CONSUL_HTTP_TOKEN_FILE" in run("kv", "get", *flags, "a").err) == is_advised
+    assert ("CONSUL_HTTP_TOKEN" in run("kv", "get", *flags, "a").err) == is_advised
 
 
 @pytest.mark.parametrize(
