@@ -1,7 +1,7 @@
 """Metrics in the Prometheus text format."""
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import groupby
 from typing import Any, Final
 
@@ -28,34 +28,38 @@ _CONSUL_COUNTERS: Final = frozenset(KNOWN_NAMES.values())
 _NOT_IN_A_NAME: Final = re.compile(r"[^a-zA-Z0-9_]")
 
 
-class _AgentCollector(Collector):
-    def __init__(self, components: AgentComponents, gauges: Mapping[Series, float]) -> None:
-        self._components, self._gauges = components, gauges
+class _Families(Collector):
+    def __init__(self, families: Iterable[Metric]) -> None:
+        self._families = families
 
-    def collect(self) -> Iterator[Metric]:
-        return _families(self._components, self._gauges)
+    def collect(self) -> Iterable[Metric]:
+        return self._families
 
 
 def text_of(components: AgentComponents, gauges: Mapping[Series, float]) -> Response:
     """Return a Prometheus response with the totals since startup and the current `gauges`."""
     registry = CollectorRegistry()
-    registry.register(_AgentCollector(components, gauges))
+    registry.register(_Families(_families(components, gauges)))
     ProcessCollector(registry=registry)
     headers = {**BASE_HEADERS, "Content-Type": CONTENT_TYPE_PLAIN_0_0_4}
-    return Response(generate_latest(registry), headers)
+    return Response(generate_latest(registry) + _consul_counters_text(components), headers)
+
+
+def _consul_counters_text(components: AgentComponents) -> bytes:
+    """Return Consul's counters once more, without the `_total` suffix, as Consul exports them."""
+    counted = components.metrics.counted.items()
+    counts = {series: (count,) for series, count in counted if series.name in _CONSUL_COUNTERS}
+    # The library adds the suffix to every counter, and Datadog's check skips untyped metrics.
+    untyped = generate_latest(_Families(_of_kind(UnknownMetricFamily, counts)))
+    return untyped.replace(b" untyped\n", b" counter\n")
 
 
 def _families(components: AgentComponents, gauges: Mapping[Series, float]) -> Iterator[Metric]:
     metrics = components.metrics
     measured = {series: (value,) for series, value in gauges.items()}
     counted = {series: (count,) for series, count in metrics.counted.items()}
-    # Also export Consul's counters without the `_total` suffix, as Consul does.
-    consul_counters = {
-        series: count for series, count in counted.items() if series.name in _CONSUL_COUNTERS
-    }
     yield from _of_kind(GaugeMetricFamily, measured)
     yield from _of_kind(CounterMetricFamily, counted)
-    yield from _of_kind(UnknownMetricFamily, consul_counters)
     for series, sample in sorted(metrics.sampled.items()):
         name = _exported_name(series.name)
         summary = SummaryMetricFamily(name, series.name, sample.count, sample.total)

@@ -95,14 +95,13 @@ async def test_blocking_query_waits_for_the_next_coordinate_refresh(
     assert answer.index > first.index
 
 
-async def test_datacenters_list_their_server_coordinates(client: Client, agent: FakeAgent) -> None:
+async def test_only_datacenters_with_coordinates_are_listed(
+    client: Client, agent: FakeAgent
+) -> None:
     agent.wan.found = [DcPlace("dc1", (("n1", PLACE),)), DcPlace("dc2", ())]
     answer = await client.get("/v1/coordinate/datacenters")
     entry = {"Node": "n1", "Segment": "", "Coord": COORD}
-    assert answer.json == [
-        {"Datacenter": "dc1", "AreaID": "wan", "Coordinates": [entry]},
-        {"Datacenter": "dc2", "AreaID": "wan", "Coordinates": []},
-    ]
+    assert answer.json == [{"Datacenter": "dc1", "AreaID": "wan", "Coordinates": [entry]}]
 
 
 async def test_unknown_datacenter_is_an_error(client: Client) -> None:

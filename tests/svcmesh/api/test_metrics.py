@@ -120,6 +120,15 @@ async def test_prometheus_output_is_parsable() -> None:
         assert values["consul_http_GET_v1_catalog_nodes", "0.99"] > 0
 
 
+async def test_consul_counter_is_declared_as_a_counter_with_and_without_its_suffix():
+    agent = with_members()
+    agent.metrics.count("raft.state.leader")
+    async with serving(agent) as client:
+        lines = (await client.get("/v1/agent/metrics?format=prometheus")).text.splitlines()
+    for name in ("consul_raft_state_leader", "consul_raft_state_leader_total"):
+        assert lines[lines.index(f"# TYPE {name} counter") + 1] == f"{name} 1.0"
+
+
 @needs_proc_limits
 async def test_prometheus_output_has_the_open_files_and_their_limit():
     async with serving(with_members()) as client:
