@@ -13,6 +13,7 @@ from svcmesh.config.files import Document, Format, decode_hcl, read_documents
 from svcmesh.config.setting import Setting
 from svcmesh.config.settings.agent import BY_FLAG, BY_KEY
 from svcmesh.config.settings.agent import GROUPS as OWN_GROUPS
+from svcmesh.config.telemetry import telemetry_warnings
 from svcmesh.config.unsupported import (
     UNSUPPORTED_BY_FLAG,
     UNSUPPORTED_BY_PATH,
@@ -188,6 +189,8 @@ class _FileReader:
                 self._setting(setting, raw, at=path)
             elif path == CA_CONFIG and isinstance(raw, dict):
                 self._ca_config(raw)
+            elif path == "telemetry" and isinstance(raw, dict):
+                self.source.warnings += telemetry_warnings(raw)
             elif path in GROUPS:
                 if isinstance(raw, dict):
                     self.walk(raw, prefix=f"{path}.")

@@ -90,9 +90,8 @@ UNSUPPORTED: Final = (
     *_ignored("the web UI shows no metrics; link to dashboards with dashboard_url_templates",
               "ui_config.metrics_provider", "ui_config.metrics_provider_files",
               "ui_config.metrics_provider_options_json", "ui_config.metrics_proxy"),
-    *_ignored("metrics are not pushed, filtered or renamed; read /v1/agent/metrics, which also "
-              "supports Prometheus",
-              "telemetry", "reporting"),
+    *_ignored("no metrics are sent, filtered or renamed; collectors pull them from "
+              "/v1/agent/metrics, which always supports Prometheus", "telemetry"),
     *_ignored("it is a Consul Enterprise feature", "autopilot.redundancy_zone_tag",
               "autopilot.disable_upgrade_migration", "autopilot.upgrade_version_tag"),
     *_ignored("Raft timing and storage are not configurable", "raft_protocol", "performance",
@@ -110,7 +109,7 @@ UNSUPPORTED: Final = (
               "http_config.read_header_timeout", "http_config.write_timeout",
               "http_config.idle_timeout"),
     *_ignored("nothing is ever reported to the vendor", "disable_update_check",
-              "disable_anonymous_signature"),
+              "disable_anonymous_signature", "reporting"),
     *_ignored("there is one protocol version", "protocol", flags="protocol"),
     *_ignored("catalog reads are served locally, so there is no cache to tune",
               "use_streaming_backend", "cache", "rpc", "dns_config.use_cache",

@@ -32,7 +32,7 @@ def test_typical_server_configuration_loads() -> None:
         if "ignored" in warning
     }
     assert ignored == {
-        "raft_protocol", "performance", "telemetry",
+        "raft_protocol", "performance", "telemetry.disable_hostname",
     }  # fmt: skip
 
 

@@ -17,7 +17,8 @@ def test_ignored_setting_warning_names_the_file_and_key(write: Write) -> None:
     warnings = load(path).warnings
     named = [warning.removeprefix(f"{path}: ").split(" is ignored: ")[0] for warning in warnings]
     assert named == [
-        "ui_dir", "ui_config.dir", *list(harmless)[2:5], "connect.ca_config.a",
+        "ui_dir", "ui_config.dir", "telemetry.statsd_address", "performance",
+        "disable_update_check", "connect.ca_config.a",
         "non_voting_server", "raft_protocol", "acl.policy_ttl", "auto_encrypt.dns_san",
         "ports.expose_min_port", "dns_config.use_cache",
     ]  # fmt: skip
@@ -73,3 +74,23 @@ def test_unsupported_flags_are_handled_like_keys() -> None:
 def test_request_for_a_host_based_node_id_is_only_a_warning(write: Write) -> None:
     (warning,) = load(write("1.json", {"disable_host_node_id": False})).warnings
     assert "disable_host_node_id is ignored: the node ID is never derived" in warning
+
+
+@pytest.mark.parametrize(
+    ("key", "lost"),
+    [
+        ("dogstatsd_addr", "no metrics are sent"),
+        ("statsd_address", "no metrics are sent"),
+        ("Statsite_Address", "Datadog and other collectors"),
+        ("circonus_api_token", "no metrics are sent"),
+        ("prefix_filter", "not filtered"),
+        ("metrics_prefix", "always start with consul"),
+        ("disable_hostname", "never contain the host name"),
+        ("key_of_a_later_consul", "not configurable"),
+    ],
+)
+def test_telemetry_warning_says_what_each_key_loses(write: Write, key: str, lost: str) -> None:
+    block = {key: "x", "prometheus_retention_time": "24h", "dogstatsd_tags": None}
+    (warning,) = load(write("1.json", {"telemetry": block})).warnings
+    assert f"telemetry.{key.lower()} is ignored: " in warning
+    assert lost in warning
