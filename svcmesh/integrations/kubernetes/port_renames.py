@@ -1,10 +1,10 @@
 """Detects that a Service and its EndpointSlices briefly disagree about port names. No I/O.
 
-When a port is renamed, the objects change one after the other, and their events arrive in any
-order. In between, no endpoint has the Service's port, which would withdraw every instance.
+When a port is renamed or added, the objects change one after the other, and their events arrive in
+any order. In between, no endpoint may have the default port, which would withdraw every instance.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from math import inf
 from typing import Final
 
@@ -15,7 +15,7 @@ WAIT_S: Final = 2.0
 
 
 class PortRenames:
-    """The Services with an EndpointSlice that has a port name which the Service lacks."""
+    """The Services whose EndpointSlices have an unknown port name, or all lack the default port."""
 
     def __init__(self) -> None:
         self._deadlines_at: dict[ObjectKey, float] = {}
@@ -26,11 +26,18 @@ class PortRenames:
         return min(self._deadlines_at.values(), default=inf)
 
     def is_pending(
-        self, key: ObjectKey, service: Service, slices: Iterable[EndpointSlice], *, now: float
+        self,
+        key: ObjectKey,
+        service: Service,
+        slices: Collection[EndpointSlice],
+        *,
+        default_port: str | int,
+        now: float,
     ) -> bool:
         """Compare a Service with its slices, and return whether to wait until they agree."""
         names = {port.name for port in service.ports}
-        if all(names.issuperset(one.ports) for one in slices):
+        has_known_names = all(names.issuperset(one.ports) for one in slices)
+        if has_known_names and not _all_lack(default_port, slices):
             self.forget(key)
             return False
         return self._deadlines_at.setdefault(key, now + WAIT_S) < inf
@@ -43,3 +50,12 @@ class PortRenames:
 
     def forget(self, key: ObjectKey) -> None:
         self._deadlines_at.pop(key, None)
+
+
+def _all_lack(port: str | int, slices: Collection[EndpointSlice]) -> bool:
+    """Return whether there are endpoints, and none has the named port. A number needs no name.
+
+    Some pods may lack the port permanently, and that must not use up the Service's only wait.
+    """
+    in_use = [one for one in slices if one.endpoints]
+    return isinstance(port, str) and bool(in_use) and all(port not in one.ports for one in in_use)

@@ -185,7 +185,8 @@ class Publisher:
             raise InvalidObjectError(reason)
         self._allowed_names[key] = options.name
         slices = cluster.slices(key)
-        if self._renames.is_pending(key, service, slices, now=now) and key in self._instances:
+        waits = self._renames.is_pending(key, service, slices, default_port=options.port, now=now)
+        if waits and key in self._instances:
             return None
         outcome = yield from instances(key, service, options, slices, cluster.node, context)
         has_asked = "sync" in service.annotations

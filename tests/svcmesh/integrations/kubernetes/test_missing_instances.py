@@ -109,3 +109,41 @@ async def test_port_that_the_endpoints_never_get_withdraws_them(world):
     await asyncio.sleep(2)
     assert agent.records() == []
     assert 'default port "www"' in problem(agent)
+
+
+NEW_FIRST_PORT = (
+    service(name="web", ports=[{"name": "admin", "port": 81}, {"name": "http", "port": 80}]),
+    endpoint_slice("web", pod("10.1.0.1"), ports={"admin": 8081, "http": 8080}),
+)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize("other", [WITHOUT_PORT, endpoint_slice("web", part="b", ports={})])
+@in_world
+async def test_new_first_port_never_withdraws_the_instances(world, order, other):
+    await world.apply(*WEB, other)
+    agent = await world.start()
+    await asyncio.sleep(10)
+    for one in NEW_FIRST_PORT[::order]:
+        await world.apply(one)
+        assert len(agent.records()) == 1
+    assert agent.records()[0].port == 8081
+
+
+@in_world
+async def test_new_first_port_that_no_endpoint_gets_withdraws_them_after_the_wait(world):
+    await world.apply(*WEB, endpoint_slice("web", part="b", ports={"admin": 8081}))
+    agent = await world.start()
+    await world.apply(endpoint_slice("web", part="b", ports={}))
+    await world.apply(NEW_FIRST_PORT[0])
+    assert agent.records()
+    await asyncio.sleep(2)
+    assert agent.records() == []
+
+
+@in_world
+async def test_service_that_loses_its_endpoints_is_withdrawn_at_once(world):
+    await world.apply(*WEB)
+    agent = await world.start()
+    await world.apply(endpoint_slice("web", ports={}))
+    assert agent.records() == []
