@@ -13,10 +13,11 @@ from svcmesh.net.rpc import ErrorCode, OutcomeUnknownError, RpcError, RpcPool
 from svcmesh.store.forwarding.client import StoreClient
 from svcmesh.store.forwarding.forwarder import Forwarder
 from svcmesh.store.forwarding.messages import ApplyWrites, RunQuery
+from svcmesh.store.results import ConsistencyMode
 from svcmesh.store.server.status import GetRaftStatus
 from svcmesh.store.state.commands import KvSet
 from svcmesh.store.state.entries import decode_forwarded_untrusted
-from svcmesh.store.state.reads import KvGet
+from svcmesh.store.state.reads import KvGet, KvKeys, KvList, SessionGet
 from tests.support import virtual
 from tests.support.builders import new_forwarder, raft_status
 from tests.support.sampling import sampled
@@ -97,6 +98,67 @@ def test_writes_go_directly_to_the_leader_and_follow_a_transfer(seed: int) -> No
         cluster.leader = "s2"
         await cluster.load(cluster.write)
         assert set(cluster.pool.hosts_called(ApplyWrites.METHOD)[-65:]) == {"s2"}
+
+    virtual.run(main())
+
+
+def test_plain_reads_go_to_the_leader_and_follow_a_transfer() -> None:
+    async def main() -> None:
+        cluster = Cluster()
+        await cluster.load(cluster.read)
+        assert set(cluster.pool.hosts_called(RunQuery.METHOD)[1:]) == {"s0"}
+        assert len(cluster.pool.hosts_called(GetRaftStatus.METHOD)) <= 2
+        cluster.leader = "s2"
+        assert await cluster.load(cluster.read) == ([], 0.0)
+        assert set(cluster.pool.hosts_called(RunQuery.METHOD)[-50:]) == {"s2"}
+
+    virtual.run(main())
+
+
+@pytest.mark.parametrize(
+    ("query", "options", "server_count"),
+    [
+        (KvGet("k"), {"mode": ConsistencyMode.CONSISTENT}, 1),
+        (SessionGet("id"), {}, 1),
+        (KvGet("k"), {"mode": ConsistencyMode.STALE}, 3),
+        (KvGet("k"), {"index": 1, "wait_s": 0.1}, 3),
+        (KvList(""), {}, 3),
+        (KvKeys("", ""), {}, 3),
+    ],
+)
+def test_only_plain_reads_of_one_record_prefer_the_leader(query, options, server_count) -> None:
+    async def main() -> None:
+        cluster = Cluster()
+        await cluster.write()
+        await cluster.load(lambda _: cluster.client.query(query, **options))
+        assert len(set(cluster.pool.hosts_called(RunQuery.METHOD))) == server_count
+
+    virtual.run(main())
+
+
+def test_reads_are_spread_while_the_client_cannot_reach_the_leader() -> None:
+    async def main() -> None:
+        cluster = Cluster()
+        await cluster.write()
+        cluster.pool.refusing.add("s0")
+        assert await cluster.load(cluster.read) == ([], 0.0)
+        assert {"s1", "s2"} <= set(cluster.pool.hosts_called(RunQuery.METHOD)[-20:])
+        assert len(cluster.pool.hosts_called(GetRaftStatus.METHOD)) <= 30
+        cluster.pool.refusing.clear()
+        await cluster.load(cluster.read)
+        assert set(cluster.pool.hosts_called(RunQuery.METHOD)[-65:]) == {"s0"}
+
+    virtual.run(main())
+
+
+def test_reads_find_the_successor_of_a_stopped_leader_within_a_second() -> None:
+    async def main() -> None:
+        cluster = Cluster()
+        await cluster.write()
+        cluster.pool.refusing.add("s0")
+        cluster.leader = "s1"
+        await cluster.load(cluster.read)
+        assert set(cluster.pool.hosts_called(RunQuery.METHOD)[-65:]) == {"s1"}
 
     virtual.run(main())
 
