@@ -146,3 +146,18 @@ def test_larger_cluster_is_selected_if_the_servers_are_bootstrapped_into_two() -
     followed = new_selected_cluster()
     assert selected(followed, a=of(G), b=of(G)) == {"a", "b"}
     assert selected(followed, a=of(H), b=of("x"), c=of("x")) == {"b", "c"}
+
+
+def test_restart_of_an_old_server_does_not_select_the_recovered_cluster() -> None:
+    followed, servers = new_selected_cluster(), {"a": of(H, G), "b": of(G), "c": of(G)}
+    assert selected(followed, **servers) == {"b", "c"}
+    assert selected(followed, "b", **servers) == {"c"}
+    assert selected(followed, "a", "b", **servers) == {"c"}
+    assert selected(followed, "b", **servers) == {"c"}
+    assert selected(followed, "b", "c", **servers) == {"a"}
+
+
+def test_servers_that_failed_before_a_recovery_do_not_count_against_it() -> None:
+    followed = new_selected_cluster()
+    assert selected(followed, a=of(G), b=of(G), c=of(G)) == {"a", "b", "c"}
+    assert selected(followed, "c", a=of(H, G), b=of(G), c=of(G)) == {"a"}
