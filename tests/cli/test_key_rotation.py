@@ -2,6 +2,7 @@
 
 import pytest
 
+from cli.client import Client
 from cli.commands import key_rotation
 from tests.cli.conftest import Run, StubApi
 
@@ -25,8 +26,8 @@ def rings(lan: dict[str, int], wan: dict[str, int]) -> list[dict[str, object]]:
 
 
 def serve_keys(api: StubApi, before: object, installed: object) -> None:
-    """Queue the responses to the first list, the installation, the second list and the rest."""
-    for response in before, "", installed, "":
+    """Queue the responses to the first two lists, the installation, another list and the rest."""
+    for response in before, before, "", installed, "":
         api.then(KEYRING, response)
 
 
@@ -48,9 +49,12 @@ def test_rotation_prints_only_the_new_key(run: Run, api: StubApi, flags, before,
     result = run("keyring", "-rotate", *flags)
     assert (result.status, result.out, changes(api)) == (0, "new\n", ROTATED)
     assert "need the new key to return: left\n" in result.err
-    for one in api.requests:
-        is_listing = one.method == "GET" and not one.path.startswith(MEMBERS)
-        assert ("wan=1" in one.path) == (bool(flags) and not is_listing)
+    assert f"write the new key to {'encrypt_wan' if flags else 'encrypt'} on" in result.err
+    both_pools, *others = (one for one in api.requests if one.path.startswith(KEYRING))
+    assert both_pools.path == f"{KEYRING}?partial="
+    for one in others:
+        assert ("wan=1" in one.path) == bool(flags)
+        assert ("local-only" in one.path) == (one.method == "GET" and not flags)
 
 
 @pytest.mark.parametrize(
@@ -126,10 +130,51 @@ def test_wan_pool_must_exist(run: Run, api: StubApi) -> None:
     assert "there is no WAN pool" in run("keyring", "-rotate", "-wan").err
 
 
-def test_new_key_stays_if_some_members_may_use_it(run: Run, api: StubApi) -> None:
-    for response in rings(OLD, OTHER), "", rings(BOTH, OTHER):
+@pytest.mark.parametrize("is_wan", [False, True])
+def test_new_key_stays_if_some_members_may_use_it(run: Run, api: StubApi, is_wan) -> None:
+    before, installed = (rings(*(keys, OTHER)[:: -1 if is_wan else 1]) for keys in (OLD, BOTH))
+    for response in before, before, "", installed:
         api.then(KEYRING, response)
     api.then(KEYRING, "1/2 nodes reported success", status=500)
-    result = run("keyring", "-rotate")
+    result = run("keyring", "-rotate", f"-wan={is_wan}")
     assert (result.status, changes(api)) == (1, ["POST new", "PUT new"])
+    assert ("each with -wan" in result.err) is is_wan
     assert "The rotation is unfinished" in result.err
+
+
+@pytest.mark.parametrize("is_undone", [False, True])
+def test_failed_installation_says_that_the_key_is_unchanged(run, api, is_undone) -> None:
+    for _ in range(2):
+        api.then(KEYRING, rings(OLD, OTHER))
+    api.then(KEYRING, "b: no response\n\n", status=500)
+    api.then(KEYRING, "", status=200 if is_undone else 500)
+    result = run("keyring", "-rotate")
+    assert (result.status, changes(api)) == (1, UNDONE)
+    assert "the key was not replaced, because a request failed: b: no response\n" in result.err
+    assert ("may also have the unused new one" in result.err) is not is_undone
+
+
+@pytest.mark.parametrize(
+    ("key", "sent", "text"),
+    [("new", UNDONE, "still uses the old key"), ("old", ROTATED, "The rotation is unfinished")],
+)
+def test_interruption_says_what_state_the_keys_are_in(run, api, monkeypatch, key, sent, text):
+    serve_keys(api, rings(OLD, OTHER), rings(BOTH, OTHER))
+    exchange, keys = Client.exchange, [key]
+
+    def interrupted_once(client, method, path, query=(), body=None):
+        response = exchange(client, method, path, query, body)
+        if body and [body["Key"]] == keys:
+            keys.clear()
+            raise KeyboardInterrupt
+        return response
+
+    monkeypatch.setattr(Client, "exchange", interrupted_once)
+    assert (text in run("keyring", "-rotate").err, changes(api)) == (True, sent)
+
+
+def test_wan_rotation_waits_until_the_server_knows_all_datacenters(run, api) -> None:
+    serve_keys(api, rings(OTHER, OLD), rings(OTHER, BOTH))
+    api.headers = {"X-Svcmesh-Incomplete": "true"}
+    result = run("keyring", "-rotate", "-wan")
+    assert (result.status, "cannot tell yet" in result.err, changes(api)) == (1, True, [])

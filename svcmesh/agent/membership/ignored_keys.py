@@ -46,6 +46,6 @@ def _is_ignored(key: bytes | None, installed: Collection[bytes]) -> bool:
 def _describe(setting: str, file: str, to_update: str) -> str:
     return (
         f"{setting} is ignored, because the keyring in the data_dir takes precedence and lacks "
-        f"this key. If the setting is correct, move {file}* away and restart the agent. After a "
-        f"key rotation, set {to_update} to the new key instead"
+        f"this key. After a key rotation, keep the keyring, and set {to_update} to the new key. "
+        f"Only if the cluster uses the setting's key, move {file}* away and restart the agent"
     )
