@@ -94,7 +94,9 @@ def _command(action: dict[str, str]) -> str:
     """Return the `svcmesh maint` command line for a suggested maintenance action."""
     verb = "disable" if action["Name"].startswith("End") else "enable"
     service = f" -service={shlex.quote(action['ID'])}" if action["Service"] else ""
-    return f"svcmesh maint -{verb} -node={shlex.quote(action['Node'])}{service}"
+    # Without -for, an instance's maintenance ends when its service restarts and registers again.
+    duration = " -for=2h" if service and verb == "enable" else ""
+    return f"svcmesh maint -{verb} -node={shlex.quote(action['Node'])}{service}{duration}"
 
 
 def _row(result: dict[str, str]) -> tuple[str, ...]:

@@ -25,7 +25,7 @@ def test_matches_are_listed_with_the_reason(run: Run, api: StubApi) -> None:
         "instance", "web-1", "n1", "10.0.0.5:8044", "passing", "port 8044",
     ]  # fmt: skip
     assert result.out.splitlines()[2] == (
-        "Start maintenance of web-1 on n1: svcmesh maint -enable -node=n1 -service='web;1'"
+        "Start maintenance of web-1 on n1: svcmesh maint -enable -node=n1 -service='web;1' -for=2h"
     )
     assert result.err == "and 2 more of kind instance\n"
     (query,) = (parse_qs(urlsplit(path).query) for path in api.paths())
