@@ -254,9 +254,10 @@ class CertificateRenewer:
             advice = ""
             if denial == UNKNOWN_TOKEN:
                 advice = f". The agent token does not exist. {REPAIR_WITHOUT_SERVERS}"
-            failures = {"auto_encrypt": f"cannot obtain a certificate: {error}{advice}"}
+            failures = {"auto_encrypt": f"cannot obtain a certificate: {error}"}
             if failures != self.failures:
-                logger.error("auto_encrypt: %s", failures["auto_encrypt"])
+                # Only the log needs the advice. `doctor` has it under the problem of the token.
+                logger.error("auto_encrypt: %s%s", failures["auto_encrypt"], advice)
             self.failures = failures
             return False
         self.failures, self._rejections_seen = {}, self._rejections()
