@@ -1,19 +1,15 @@
 """docs/operate/acl.md: "The default policy on client agents", for a client without ACLs."""
 
 import re
-from contextlib import suppress
 
-import h2.connection
 import pytest
 
 from svcmesh.acl.records import ANONYMOUS
-from svcmesh.integrations.xds.messages import ENDPOINTS, METHOD
-from svcmesh.lib.golang.protobuf import text
 from tests.simulation.clients import NXDOMAIN, SERVFAIL
 from tests.simulation.eureka import EurekaRequest
-from tests.simulation.kernel.sockets import TcpSocket
 from tests.simulation.scenarios.acl_settings import ROOT, acl, enforce
 from tests.simulation.scenarios.recursor import Recursor
+from tests.simulation.xds import Subscription
 
 pytestmark = pytest.mark.slow
 
@@ -56,27 +52,6 @@ def is_refusal(response):
 
 def refuses(client):
     return is_refusal(client.http("GET", "agent/self"))
-
-
-class Subscription:
-    """An xDS client of the endpoints of `payroll`."""
-
-    def __init__(self, host):
-        request = text(3, "payroll") + text(4, ENDPOINTS)
-        self._h2, self._socket = h2.connection.H2Connection(), TcpSocket(host=host)
-        self._h2.initiate_connection()
-        names = {":method": "POST", ":scheme": "http", ":path": METHOD, ":authority": "a"}
-        self._h2.send_headers(1, [*names.items()])
-        self._h2.send_data(1, b"\0" + len(request).to_bytes(4, "big") + request)
-        with suppress(BlockingIOError):
-            self._socket.connect(("127.0.0.1", 8502))
-        self._socket.send(self._h2.data_to_send())
-
-    def news(self):
-        """Return the data and the header fields that have arrived since the last call."""
-        events = self._h2.receive_data(self._socket.recv(2**20))
-        data = b"".join(getattr(event, "data", b"") for event in events)
-        return data, dict(field for event in events for field in getattr(event, "headers", ()))
 
 
 def test_client_refuses_http_requests_only_while_the_servers_enforce_deny(cluster):
