@@ -1,4 +1,4 @@
-"""Sets up the ACL components of one agent: agent tokens, token resolution and denial reports.
+"""Sets up the ACL components of one agent: agent tokens, token resolution and reports.
 
 Servers resolve tokens from the Raft state store. Client agents use a local token replica and query
 a server for tokens that it lacks. Each entry point (HTTP, DNS, RPC) calls the resolver itself.
@@ -16,6 +16,7 @@ from svcmesh.acl.agent_tokens import AgentTokenStore
 from svcmesh.acl.reports import DenialReports
 from svcmesh.acl.resolver import AclResolver, TokenSource
 from svcmesh.acl.server_sync import ServerSync
+from svcmesh.acl.usage_reports import UsageReports
 from svcmesh.agent.settings import default_access
 from svcmesh.api.components import AclReplicationStatus
 from svcmesh.catalog.readiness import Readiness
@@ -89,6 +90,7 @@ class AccessControl:
         self._store, self._config = store, config
         self.resolver: AclResolver | None = None
         self.denied: DenialReports | None = None
+        self.usage: UsageReports | None = None
         self._replica: TokenReplica | None = None
         self._replicator: AclReplicator | None = None
         self._peer_check: PeerTokenCheck | None = None
@@ -164,6 +166,7 @@ class AccessControl:
         if coexistence is not None:
             coexistence.listen(self._on_store_change)
         self.denied = DenialReports(resolver.denials, to_servers, disk, is_lenient=is_lenient)
+        self.usage = UsageReports(resolver, to_servers, disk)
         self.primary_methods = acl_replication.AclReplicationEndpoint(
             store.access, resolver
         ).methods
@@ -230,8 +233,9 @@ class AccessControl:
     @property
     def methods(self) -> RpcMethods:
         """The ACL RPC methods that this agent serves to other agents."""
-        reports = {} if self.denied is None else self.denied.methods
-        return {**reports, **({} if self._replicator is None else self._replicator.methods)}
+        denied = {} if self.denied is None else self.denied.methods
+        usage = {} if self.usage is None else self.usage.methods
+        return {**denied, **usage, **({} if self._replicator is None else self._replicator.methods)}
 
     def act_as_agent(self) -> None:
         """Make the current task's RPCs act as this agent, not as the requesting client.
@@ -294,6 +298,8 @@ class AccessControl:
             yield self._after_cutover(self._peer_check.run)
         if self.denied is not None:
             yield self._after_cutover(self.denied.run)
+        if self.usage is not None:
+            yield self._after_cutover(self.usage.run)
 
     async def _after_cutover(self, work: Callable[[], Awaitable[None]]) -> None:
         if self._coexistence is None:

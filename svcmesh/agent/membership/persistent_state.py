@@ -28,6 +28,7 @@ These are the files of all components in `data_dir`. A test damages each of them
 | `acl-book` | Clients: the token replica, without secrets |
 | `acl-tokens.json` | Agent tokens that were set at runtime |
 | `acl-denied.json` | Requests that `acl.enforce` would deny |
+| `acl-usage.json` | When this agent last saw each token |
 | `mesh` | Clients: the mesh's intentions, configuration entries and CA roots |
 | `mesh-leaves` | The services' mesh certificates and their keys |
 | `mesh-drains`, `mesh-seen` | The sidecars' open connections, and their statistics |

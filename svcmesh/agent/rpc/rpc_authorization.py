@@ -185,14 +185,16 @@ def _handle_directly_untrusted(
     if resolver.asks_others or resolver.is_provisional() or not isinstance(request, AuthorizedRpc):
         return False
     denial = partial(_denial, resolver, token, request)
-    if denial() is not None:
+    if denial(is_use=True) is not None:
         return False
     # The call may block for a long time, so authorize it again before replying.
-    return method.direct(request, lambda response: reply(denial() or response))
+    return method.direct(request, lambda response: reply(denial(is_use=False) or response))
 
 
-def _denial(resolver: AclResolver, token: str, request: AuthorizedRpc[Any]) -> RpcError | None:
-    resolved = resolver.known(token)
+def _denial(
+    resolver: AclResolver, token: str, request: AuthorizedRpc[Any], *, is_use: bool
+) -> RpcError | None:
+    resolved = resolver.known(token, is_use=is_use)
     if resolved is None:
         return RpcError(ErrorCode.REFUSED, NOT_FOUND)
     need = request.missing(resolved.authorizer)

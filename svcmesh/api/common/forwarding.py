@@ -187,6 +187,8 @@ def _set_rpc_token(call: Call) -> str:
         raise ApiError(500, str(NoPathError()))
     resolver = call.components.acl_resolver
     secret = given_secret(call) or ("" if resolver is None else resolver.tokens.default)
+    if resolver is not None:
+        resolver.note_use(secret)
     TOKEN.set(secret or None)
     return secret
 

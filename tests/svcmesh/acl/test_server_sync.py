@@ -96,3 +96,15 @@ def test_report_reaches_every_server_with_the_agent_token(error: RpcError | None
     servers = Servers(error, token="agent")
     virtual.run(servers.sync.send_to_all(DenialReport("n1", False, [])))
     assert (servers.called, servers.tokens) == (SERVERS, {"agent"})
+
+
+@pytest.mark.parametrize("code", [ErrorCode.UNKNOWN_METHOD, ErrorCode.REFUSED])
+def test_older_server_that_lacks_a_report_causes_no_warning(code, caplog) -> None:
+    async def main() -> None:
+        servers = Servers(RpcError(code, "no"))
+        for _ in range(2):
+            await servers.sync.send_to_all(DenialReport("n1", False, []))
+            await asyncio.sleep(3600)
+
+    virtual.run(main())
+    assert ("has not accepted" in caplog.text) is (code == ErrorCode.REFUSED)
