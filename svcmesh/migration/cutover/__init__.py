@@ -14,5 +14,6 @@ In a rollback (`rollback.py`), `export.py` writes the store in Consul's snapshot
 
 `coordinator.py` runs either operation, `request.py` has the types that they share, `rpc.py`
 forwards requests from any agent to the leader, and `endpoints.py` is the HTTP API.
-`participant.py` is the part that runs on every agent.
+`participant.py` is the part that runs on every agent. `member_copies.py` handles a Consul host that
+dies during the cutover.
 """
