@@ -19,6 +19,7 @@ from svcmesh.migration.host.rollback import (
     changes_since,
     maintenance_warnings,
     rollback_blockers,
+    without_blockers,
 )
 from svcmesh.services.damage import protective_checks
 from svcmesh.services.persistence import REGISTRATIONS, PersistedState, load_persisted
@@ -38,12 +39,15 @@ SERVERS_S: Final = 15.0
 def check_rollback(context: HostContext) -> None:
     """Check that Consul supports the registrations made since the migration. Changes nothing.
 
-    The check is skipped if svcmesh's registrations cannot be read.
+    The check is skipped if svcmesh's registrations cannot be read, or if no agent is running
+    through which the operator could change them. The rollback then omits what Consul lacks.
 
     Raises:
         CommandError: A service or check uses a field that the Consul version lacks, or Consul's
             data directory cannot be read.
     """
+    if not context.has_agent():
+        return
     try:
         # The running agent holds the lock on its directory, so read a copy.
         with as_owner_of(context.data_dir), tempfile.TemporaryDirectory() as copy:
@@ -124,18 +128,23 @@ def _replay_changes(context: HostContext, persisted: PersistedState) -> None:
     """Apply the registration changes made under svcmesh to the Consul agent.
 
     Raises:
-        CommandError: The Consul agent rejected a required change.
+        CommandError: The Consul agent rejected a required change, or lacks some of its fields.
     """
-    failures, started_at = list[str](), time.monotonic()
-    for request in changes_since(context.consul_on_disk(), persisted, now_utc=time.time()):
+    version, ends_at = context.handover.consul_version, time.monotonic() + SERVERS_S
+    requests = [*changes_since(context.consul_on_disk(), persisted, now_utc=time.time())]
+    rejected = []
+    for request in requests:
         agent = context.agent if request.token is None else context.agent_as(request.token)
-        reason = _replay(agent, request, ends_at=started_at + SERVERS_S)
+        reason = _replay(agent, without_blockers(request, version), ends_at=ends_at)
         if reason is not None and request.is_needed:
-            failures.append(f"\n  {request}: {reason}")
-    if failures:
-        raise CommandError(
-            f"This host was rolled back, but the Consul agent rejected:{''.join(failures)}"
-        )
+            rejected.append(f"{request}: {reason}")
+    problems = []
+    if rejected:
+        problems.append("\n  ".join(["the Consul agent rejected:", *rejected]))
+    if omitted := [*rollback_blockers(requests, version)]:
+        problems.append("\n  ".join(["without these fields, which Consul lacks:", *omitted]))
+    if problems:
+        raise CommandError("\n".join(f"This host was rolled back, but {one}" for one in problems))
 
 
 def _replay(agent: Client, request: ReplayRequest, *, ends_at: float) -> ApiError | None:

@@ -18,7 +18,7 @@ from svcmesh.migration.host.consul_dir import ConsulState
 from svcmesh.services.checks.maintenance import retained_for
 from svcmesh.services.definitions.check_parsing import check_to_json
 from svcmesh.services.definitions.checks import Alias, CheckDefinition, Maintenance, Ttl
-from svcmesh.services.definitions.consul_versions import too_new_for
+from svcmesh.services.definitions.consul_versions import too_new_for, without_new_fields
 from svcmesh.services.definitions.mesh import SIDECAR
 from svcmesh.services.definitions.services import ServiceDefinition, definition_to_json
 from svcmesh.services.persistence import LastState, PersistedState
@@ -130,6 +130,17 @@ def rollback_blockers(requests: Iterable[ReplayRequest], consul_version: str) ->
             subject = f'{request.path.partition("/")[0]} "{request.body["ID"]}"'
             for problem in too_new_for(consul_version, request.body):
                 yield f"{subject}: {problem}"
+
+
+def without_blockers(request: ReplayRequest, consul_version: str) -> ReplayRequest:
+    """Return `request` without the fields that `rollback_blockers` reports for it.
+
+    An optional request stays as it is. Consul has that check already, so if its version is unknown,
+    a simplified check would replace one that works.
+    """
+    if request.body is None or not any(rollback_blockers([request], consul_version)):
+        return request
+    return replace(request, body=without_new_fields(consul_version, request.body))
 
 
 def maintenance_warnings(checks: Iterable[CheckDefinition]) -> Iterator[str]:

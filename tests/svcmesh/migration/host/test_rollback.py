@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from svcmesh.catalog.records import HealthStatus
 from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
-from svcmesh.migration.host.rollback import ReplayRequest, changes_since
+from svcmesh.migration.host.rollback import ReplayRequest, changes_since, without_blockers
 from svcmesh.services.checks.maintenance import maintenance_check
 from svcmesh.services.definitions.checks import Maintenance
 from svcmesh.services.definitions.services import parse_service_definition, sidecar_of
@@ -134,3 +134,10 @@ def test_maintenance_of_a_deregistered_instance_is_not_replayed() -> None:
         maintenance_check("gone", "why"), source=Maintenance(4e9, "web", is_retained=True)
     )
     assert changes(ConsulState(""), PersistedState((), (retained,))) == []
+
+
+def test_check_that_consul_already_has_is_not_simplified_for_an_unknown_version():
+    request = ReplayRequest("check/register", {"ID": "dns", "UDP": "127.0.0.1:53"})
+    assert "UDP" not in without_blockers(request, "").body
+    optional = replace(request, is_needed=False)
+    assert without_blockers(optional, "") == optional
