@@ -5,7 +5,6 @@ import os
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -27,7 +26,6 @@ pytestmark = pytest.mark.interop
 
 CONSUL = os.environ.get("CONSUL_BINARY") or shutil.which("consul")
 KEY = "lQEVY0ceVlwDJFTV+UylEQu4ar2wtKp0MXoYlpxxvw8="
-ALIVE_S = 20.0
 FAST_WAN_GOSSIP = {"probe_interval": "1s", "probe_timeout": "500ms", "suspicion_mult": 3}
 """Shortens failure detection in the WAN pool, whose default suspicion lasts half a minute."""
 
@@ -282,7 +280,7 @@ class ConsulServer(Child):
         return {member["Name"]: SERF_STATUS[member["Status"]] for member in found}
 
 
-def test_consul_and_svcmesh_servers_share_a_wan_pool(tmp_path: Path) -> None:
+def test_consul_and_svcmesh_wan_pools_stay_apart(tmp_path: Path) -> None:
     if CONSUL is None:
         pytest.skip("consul is not installed")
     consul = ConsulServer("127.0.64.1", tmp_path)
@@ -294,21 +292,11 @@ def test_consul_and_svcmesh_servers_share_a_wan_pool(tmp_path: Path) -> None:
         *("-bootstrap-expect=1", f"-encrypt={KEY}"),
         *("-retry-join-wan=127.0.64.1", "-retry-interval-wan=1s"),
     )
-    expected = {"theirs.dc1": "alive", "ours.dc2": "alive"}
     with killed_on_exit(consul, svcmesh):
         svcmesh.wait_until_up()
         wait_until(
-            lambda: consul.wan_statuses() == expected == wan_statuses(svcmesh),
-            what=lambda: f"each lists the other\n{consul.output()}\n{svcmesh.output()}",
+            lambda: "'theirs.dc1' is a Consul server" in str(svcmesh.http("/v1/agent/doctor")),
+            what=lambda: f"doctor names the cause\n{svcmesh.output()}",
         )
-        until = time.monotonic() + ALIVE_S
-        while time.monotonic() < until:
-            assert consul.wan_statuses() == expected == wan_statuses(svcmesh)
-            time.sleep(0.5)
-        assert consul.get("/v1/catalog/datacenters") == ["dc1", "dc2"]
-        assert svcmesh.http("/v1/catalog/datacenters") == ["dc2", "dc1"]
-        command(svcmesh, "leave")
-        wait_until(
-            lambda: consul.wan_statuses().get("ours.dc2") == "left",
-            what="Consul lists svcmesh as left",
-        )
+        assert wan_statuses(svcmesh) == {"ours.dc2": "alive"}
+        assert svcmesh.http("/v1/catalog/datacenters") == ["dc2"]

@@ -130,10 +130,13 @@ class Joining:
     def retry_join_wan(self, config: AgentConfig) -> None:
         """Start background join attempts in the WAN pool, if that pool is running."""
         if self._wan is not None:
+            # During a migration, the addresses can still be those of Consul servers, which the
+            # pool refuses. The limit would then end this server just after the store cutover.
+            is_limited = config.retry_join_wan and not config.consul.is_coexisting
             self._wan.joiner.keep_trying(
                 config.retry_join_wan or config.start_join_wan,
                 interval_s=config.retry_interval_wan_s,
-                attempts_max=config.retry_max_wan if config.retry_join_wan else 0,
+                attempts_max=config.retry_max_wan if is_limited else 0,
                 on_exhausted=lambda: self._give_up("max join -wan retry exhausted, exiting"),
             )
 

@@ -38,7 +38,7 @@ from svcmesh.cluster.lan.missing import MissingMembers
 from svcmesh.cluster.lan.peers import WAN_FILES, PoolState
 from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.cluster.lan.pool_log import PoolLog
-from svcmesh.cluster.lan.tags import WanAdmission, wan_name, wan_tags
+from svcmesh.cluster.lan.tags import WanAdmission, consul_wan_refusal, wan_name, wan_tags
 from svcmesh.cluster.wan.distances import Distances, by_distance
 from svcmesh.cluster.wan.names.name_claims import Lineage
 from svcmesh.cluster.wan.names.name_guard import NameGuard, lineage_of
@@ -219,10 +219,12 @@ class WanPool:
         reason = admission(members) or self._lan.duplicate_ids.refusal
         # A longer list is a whole pool, whose members are then admitted one at a time.
         if reason is None and len(members) == 1:
-            return self._names.admit_member(members[0])
+            return consul_wan_refusal(members) or self._names.admit_member(members[0])
         return reason
 
     def _admit_pool(self, members: Sequence[Member], _is_reconnect: bool) -> str | None:
+        if reason := consul_wan_refusal(members):
+            return reason
         former = set(map(_datacenter_of, self._state.former_names)) - {self._config.datacenter}
         return None if former or self._has_seen_others else self._refusals.refusal(members)
 

@@ -94,3 +94,14 @@ def test_start_join_addresses_are_retried_unless_retry_join_is_set(
 
     asyncio.run(main())
     assert tuple(joiner.keep_trying.call_args.args[0]) == looked_for
+
+
+@pytest.mark.parametrize(
+    ("hcl", "attempts_max"), [("", 2), ('consul { servers = ["127.0.0.1:8500"] }', 0)]
+)
+async def test_retry_max_wan_does_not_end_a_server_during_a_migration(hcl, attempts_max):
+    flags = {"server": True, "bind": "127.0.0.1", "data-dir": "/unused", "hcl": [hcl]}
+    config = load_config(flags | {"retry-join-wan": ["127.0.0.9"], "retry-max-wan": "2"}, [])
+    wan = MagicMock()
+    Joining(config, MagicMock(), wan, MagicMock(), give_up=pytest.fail).retry_join_wan(config)
+    assert wan.joiner.keep_trying.call_args.kwargs["attempts_max"] == attempts_max

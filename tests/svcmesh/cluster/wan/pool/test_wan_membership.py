@@ -271,6 +271,16 @@ async def test_pool_admits_only_servers_and_a_cloned_host_admits_none(is_copy):
 
 
 @in_virtual_time
+async def test_consul_servers_are_refused_but_a_pool_that_also_has_svcmesh_servers_is_not():
+    gossip = (await Server().start_wan()).wan_gossip
+    consul = [wan_server(name, svcmesh=None) for name in ("a.dc3", "b.dc3")]
+    assert "consul.datacenters" in gossip.admit_pool(consul, False)
+    assert "'a.dc3' is a Consul server" in gossip.admit(consul[:1])
+    merged = [*consul, wan_server("x.dc2")]
+    assert (gossip.admit(merged), gossip.admit_pool(merged, False)) == (None, None)
+
+
+@in_virtual_time
 @pytest.mark.parametrize(("status", "at_first"), [(LEFT, ["new"]), (FAILED, [])])
 async def test_name_passes_on_once_its_cluster_has_left_or_has_not_reconnected(status, at_first):
     agent = await Server().start_wan(wan_server("old.dc2"), wan_server("old.dc2", status))
