@@ -5,7 +5,8 @@ Both run on the svcmesh leader. The cutover (`to_svcmesh.py`) has four steps:
 1. `preflight.py` checks the preconditions, and `survey.py` asks every agent whether it is ready.
 2. `copying.py` copies a snapshot while Consul keeps serving, then copies changes repeatedly until
    few remain. `keys.py` finds the changed KV entries; `non_kv_records.py` reads everything else.
-3. `svcmesh.store.cutover` pauses requests on all agents, and `hosts.py` stops the Consul followers.
+3. `svcmesh.store.cutover` pauses requests on all agents, and `hosts.py` stops the Consul followers,
+   or freezes the only Consul server. Consul can then no longer commit.
 4. The last changes are copied, svcmesh's store becomes authoritative, and the Consul leader is
    stopped. `rollback_records.py` preserves the Consul-only records for a rollback.
 

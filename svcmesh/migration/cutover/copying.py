@@ -27,7 +27,7 @@ ROWS: Final = 500
 
 
 class StoreCopy:
-    """A copy of Consul's store in progress: call `begin`, `catch_up` repeatedly, then `finish`."""
+    """A copy of Consul's store. Call `begin`, `catch_up`, `read_rest`, then `finish`."""
 
     def __init__(
         self,
@@ -84,8 +84,8 @@ class StoreCopy:
         # Publish these now, so that they reach all agents before the cutover.
         await external_records.replace_all(self._catalog, external or {})
 
-    async def catch_up(self, *, at: str) -> int:
-        """Copy the KV changes made since the last pass, and return how many there were.
+    async def catch_up(self, *, at: str) -> None:
+        """Copy the KV changes made since the last pass.
 
         `at` is the node name of the Consul server to read from.
 
@@ -100,21 +100,26 @@ class StoreCopy:
             del self.keys[key]
         self.keys |= {row[0]: row[MODIFY_INDEX] for row in changes.written}
         self._index = max(self._index, changes.index)
-        return len(changes)
 
-    async def finish(self, *, at: str, term: int, voters: Iterable[Voter]) -> None:
-        """Complete the copy with everything except KV entries, read from Consul server `at`.
+    async def read_rest(self, *, at: str) -> list[RawRecord]:
+        """Return everything except KV entries, read from the Consul server `at`.
+
+        Raises:
+            ConsulError: A request to Consul failed.
+        """
+        return await read_non_kv_records(
+            self._consul, self._known, datacenter=self._datacenter, at=at
+        )
+
+    async def finish(self, records: list[RawRecord], *, term: int, voters: Iterable[Voter]) -> None:
+        """Complete the copy with the `records` from `read_rest`. This sends no request to Consul.
 
         Consul's Raft `term` and `voters` are stored too, because a rollback needs them.
 
         Raises:
-            ConsulError: A request to Consul failed.
             ArchiveError: A record is malformed or unsupported.
             SvcmeshError: The svcmesh servers rejected the data.
         """
-        records = await read_non_kv_records(
-            self._consul, self._known, datacenter=self._datacenter, at=at
-        )
         builder = StateBuilder(BytesIO(), self._skipped, self._agents())
         await in_thread(partial(collect_untrusted, records, builder))
         rollback_records = RollbackRecords(
