@@ -4,9 +4,10 @@ That package is imported on first use, so an agent that is not migrating runs wi
 components see it only through protocols that they declare themselves.
 """
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+import logging
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from gossip.serf.events import Member, MemberStatus
 from svcmesh.acl.agent_tokens import AgentTokenStore
@@ -17,14 +18,16 @@ from svcmesh.api.common.rows import local_check_json, local_service_json
 from svcmesh.api.coordinates import coordinate_json
 from svcmesh.api.routes import LazyRoutes
 from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.readiness import Readiness
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool
-from svcmesh.cluster.lan.tags import is_consul_server
+from svcmesh.cluster.lan.tags import COEXISTENCE_SERVER_TAG, is_consul_server
 from svcmesh.cluster.wan.calls.rpc import DatacenterRpc
 from svcmesh.cluster.wan.topology import DcPlace, all_places
 from svcmesh.config import AgentConfig
 from svcmesh.lib.disk.data_dir import DataDir
 from svcmesh.lib.disk.group_commit import GroupCommitter
+from svcmesh.lib.loop.coalesced import Coalesced
 from svcmesh.net.http.messages import Response
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.queries.failover import QueryFailover
@@ -33,7 +36,7 @@ from svcmesh.services.checks.alias import CatalogNodes
 from svcmesh.services.definitions.optional_fields import locality_json
 from svcmesh.store.cutover.cutover_state import CUTOVER_TAG, INITIAL_STATE, CutoverState
 from svcmesh.store.state.cutover_component import CutoverPhase
-from svcmesh.store.store import ConsistentStore
+from svcmesh.store.store import LACKS_CONSUL_SERVERS, ConsistentStore
 
 if TYPE_CHECKING:
     from svcmesh.api.extensions import Upstream
@@ -42,6 +45,10 @@ if TYPE_CHECKING:
     from svcmesh.migration.coexistence.coexistence import Coexistence
     from svcmesh.migration.cutover.rpc import CutoverRpc
     from svcmesh.store.forwarding.archive import SnapshotArchive
+
+logger = logging.getLogger("agent")
+
+_CUT_OVER: Final = (CutoverPhase.SVCMESH, CutoverPhase.ROLLING_BACK)
 
 
 class Migration:
@@ -72,6 +79,8 @@ class Migration:
 
             self.consul = _create_coexistence(config, tokens, tls, lan, catalog, running)
             self.upstream = ConsulUpstream(self.consul, settings)
+        if not (settings.is_coexisting or config().server):
+            lan.listen(MigrationRefusal(config(), lan, catalog.readiness).note_member_change)
 
     @property
     def is_consul_authoritative(self) -> bool:
@@ -222,7 +231,57 @@ def lacks_consul_servers(config: AgentConfig, servers: Sequence[Member]) -> bool
     if any(CUTOVER_TAG not in tags for tags in own):
         return False  # That server has finished the migration, or never began one.
     latest = max(map(CutoverState.of, own), default=INITIAL_STATE)
-    return latest.phase not in (CutoverPhase.SVCMESH, CutoverPhase.ROLLING_BACK)
+    return latest.phase not in _CUT_OVER
+
+
+class MigrationRefusal:
+    """Makes a client agent refuse requests while it `lacks_consul_servers` during a migration.
+
+    Such an agent knows neither Consul's tokens nor the instances on Consul hosts. A refusal ends
+    discovery on its host, so it takes more evidence than the failure of store requests does.
+    """
+
+    def __init__(self, config: AgentConfig, lan: LanPool, readiness: Readiness) -> None:
+        self._config, self._lan, self._readiness = config, lan, readiness
+        self._has_seen_own_store = False
+        # Gossip may still be merging a member list with further servers.
+        self._update_soon = Coalesced(self._update, delay_s=0)
+
+    def note_member_change(self) -> None:
+        # Otherwise, a server that is rebuilt with its `consul` block, beside a forgotten Consul
+        # server, would end discovery on every client of a migrated cluster.
+        if not self._has_seen_own_store:
+            self._update_soon.schedule()
+
+    def _update(self) -> None:
+        live = [one.tags for one in self._lan.servers if one.status is MemberStatus.ALIVE]
+        self._has_seen_own_store = any(map(_serves_own_store, live))
+        is_refusing = (
+            not self._has_seen_own_store
+            and any(map(is_consul_server, live))
+            and lacks_consul_servers(self._config, self._lan.servers)
+            and self._is_migration_under_way()
+        )
+        if is_refusing == bool(self._readiness.migration_refusal):
+            return
+        self._readiness.set_migration_refusal(LACKS_CONSUL_SERVERS if is_refusing else "")
+        if is_refusing:
+            logger.error("refusing requests: %s", LACKS_CONSUL_SERVERS)
+        else:
+            logger.info("no longer refusing requests for lack of consul.servers")
+
+    def _is_migration_under_way(self) -> bool:
+        """Return whether there are agents in coexistence mode, and Consul has their store."""
+        coexisting = (one.tags for one in self._lan.members() if CUTOVER_TAG in one.tags)
+        latest = max(map(CutoverState.of, coexisting), default=None)
+        return latest is not None and latest.phase not in _CUT_OVER
+
+
+def _serves_own_store(tags: Mapping[str, str]) -> bool:
+    """Return whether a server's tags show that it runs svcmesh, whose store is authoritative."""
+    if CUTOVER_TAG in tags:
+        return CutoverState.of(tags).phase is CutoverPhase.SVCMESH
+    return not is_consul_server(tags) and COEXISTENCE_SERVER_TAG not in tags
 
 
 def cutover_routes(calls: CutoverRpc | None) -> LazyRoutes:

@@ -58,6 +58,8 @@ def uses_consul_catalog(call: Call) -> bool:
 def has_discovery(call: Call) -> bool:
     """Return True if DNS answers from this agent's complete catalog, which peers keep current."""
     readiness, resolver = call.components.readiness, call.components.acl_resolver
+    if readiness.refusal:
+        return False
     if resolver is not None and resolver.dns.authorizer in (None, UNKNOWN.authorizer):
         return False
     return readiness.is_ready and readiness.is_whole and not uses_consul_catalog(call)

@@ -84,7 +84,7 @@ def store_problems(
             Severity.OUTAGE,
             "is still on the Consul servers: keys, sessions and locks are unavailable here",
             "Set consul.servers on this agent, and restart it. Until then, its lookups can also "
-            "miss instances.",
+            "fail or miss instances.",
             summary="This agent has no consul.servers",
             is_predicate=True,
         )
