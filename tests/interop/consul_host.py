@@ -9,6 +9,7 @@ import subprocess
 import sys
 import urllib.error
 import urllib.request
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -52,10 +53,12 @@ class Host:
             f"</dev/null & echo $! >{self._pid}"
         )
 
-    def migrate(self, *flags: str) -> subprocess.CompletedProcess[str]:
+    def migrate(
+        self, *flags: str, program: Sequence[str] = ("-m", "svcmesh_cli")
+    ) -> subprocess.CompletedProcess[str]:
         lines = [f"-stop={self.stop}", f"-start={self.start}", f"-config-file={self.svcmesh}"]
         return subprocess.run(
-            [sys.executable, "-m", "svcmesh_cli", "migrate", "host", *lines, *flags],
+            [sys.executable, *program, "migrate", "host", *lines, *flags],
             capture_output=True,
             text=True,
             timeout=2 * PATIENCE_S,

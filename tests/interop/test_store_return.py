@@ -4,9 +4,13 @@ import json
 import shutil
 import subprocess
 import sys
+import threading
 from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from functools import partial
+from http.client import HTTPException
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -18,6 +22,12 @@ from tests.interop.writers import Writers
 pytestmark = pytest.mark.interop
 
 CONSUL_ADDRESS, SVCMESH_ADDRESS = "127.0.57.1", "127.0.57.2"
+FREEZE_WITHOUT_EFFECT = """
+import resource, sys
+from svcmesh_cli.main import main
+resource.prlimit = lambda *_: None
+sys.exit(main())
+"""
 
 
 def store(*flags: str) -> subprocess.CompletedProcess[str]:
@@ -82,6 +92,50 @@ def wait_for_two_voters(agent: Svcmesh) -> None:
     )
 
 
+@contextmanager
+def writing_directly():
+    """Write to the Consul server's own address, and yield the set of acknowledged keys."""
+    acknowledged, is_over = set(), threading.Event()
+
+    def write():
+        for number in count():
+            if is_over.wait(0.01):
+                return
+            with suppress(OSError, HTTPException):
+                http(CONSUL_ADDRESS, f"/v1/kv/direct/{number}", method="PUT", body=1)
+                acknowledged.add(f"direct/{number}")
+
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(write)
+        try:
+            yield acknowledged
+        finally:
+            is_over.set()
+        writer.result()
+
+
+def test_direct_writes_survive_a_freeze_without_effect_and_then_the_cutover(tmp_path, request):
+    host, agent, command = start_hosts(tmp_path, request)
+    first = Child(command, tmp_path / "first.log")
+    with killed_on_exit(agent, first), ThreadPoolExecutor() as others:
+        wait_until(lambda: agent.http("/v1/kv/key", method="PUT", body=1), what=agent.output)
+        wait_until(lambda: " ready: " in first.output(), what=first.output)
+        with writing_directly() as acknowledged:
+            migration = others.submit(host.migrate, program=("-c", FREEZE_WITHOUT_EFFECT))
+            move("-dry-run")
+            failed = store()
+            assert (failed.returncode, "add a second Consul server" in failed.stderr) == (1, True)
+            assert "The store cutover failed" in migration.result().stderr
+
+            with killed_on_exit(Child(command, tmp_path / "second.log")):
+                before = len(acknowledged)
+                wait_until(lambda: len(acknowledged) > before, what="Consul commits again")
+                migration = others.submit(host.migrate)
+                assert "Warning" not in move()
+                assert migration.result().returncode == 0, migration.result().stderr
+        assert acknowledged - set(agent.http("/v1/kv/direct/?keys")) == set()
+
+
 def test_rollback_preserves_writes_made_after_the_cutover(
     tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
@@ -101,7 +155,7 @@ def test_rollback_preserves_writes_made_after_the_cutover(
         wait_until(lambda: " ready: " in successor.output(), what=successor.output)
         with Writers(agent) as writers:
             migration = others.submit(host.migrate)
-            move("-yes")
+            move()
             assert migration.result().returncode == 0, migration.result().stderr
             wait_for_two_voters(agent)
             # The host's retry_join lists only itself, so it must have dialed the svcmesh server.
@@ -144,7 +198,7 @@ def test_consul_continues_above_the_indexes_that_a_recovery_has_skipped(
         wait_until(lambda: agent.http("/v1/kv/key", method="PUT", body=1), what=agent.output)
         wait_until(lambda: " ready: " in successor.output(), what=successor.output)
         migration = others.submit(host.migrate)
-        move("-yes")
+        move()
         assert migration.result().returncode == 0, migration.result().stderr
         wait_for_two_voters(agent)
 
@@ -175,7 +229,7 @@ def test_rollback_names_the_routing_policies_that_stop_working(
         wait_until(lambda: agent.http("/v1/kv/key", method="PUT", body=1), what=agent.output)
         wait_until(lambda: " ready: " in successor.output(), what=successor.output)
         migration = others.submit(host.migrate)
-        move("-yes")
+        move()
         assert migration.result().returncode == 0, migration.result().stderr
         wait_for_two_voters(agent)
         # Only an agent without the `consul` block accepts a policy.
