@@ -10,7 +10,7 @@ bind_addr = "{{ GetPrivateIP }}"
 # The servers' IP addresses or host names.
 retry_join = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
 
-# Keep this host's services in DNS while the agent restarts, for example during an upgrade. Run
+# Keep this host's services in DNS while the agent restarts, also without systemd or D-Bus. Run
 # `svcmesh leave` before you shut a host down permanently.
 leave_on_terminate = false
 

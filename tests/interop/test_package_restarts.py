@@ -141,6 +141,58 @@ def test_rolling_restart_and_upgrade_fail_no_lookup_on_any_host(
         assert not reasons, f"{name}: {reasons}; see the logs in {tmp_path}"
 
 
+def test_default_client_keeps_its_names_and_its_lock_until_it_is_stopped(
+    tmp_path: Path, cache: pytest.Cache
+) -> None:
+    require_program(str(SYSTEMD))
+    require_program("curl")
+    packages, rebuilds = cache.mkdir("debian-packages"), tmp_path / "rebuilds"
+    rebuilds.mkdir()
+    package = debian_package("HEAD", packages)
+    upgrade = rebuilt(package, rebuilds)
+    settings = {"s1": "server = true bootstrap = true", "c1": f'retry_join = ["{ADDRESSES["s1"]}"]'}
+    with contextlib.ExitStack() as stack:
+        hosts = []
+        for name in settings:
+            (tmp_path / name / "files").mkdir(parents=True)
+            machine = boot_machine(tmp_path / name, shared=[packages, rebuilds])
+            hosts.append(Host(name, ADDRESSES[name], stack.enter_context(machine)))
+        stack.enter_context(temporary_network())
+        connect(hosts)
+        for host in hosts:
+            host.machine.shell(f"""
+                hostname {host.name}
+                rm -f /usr/sbin/policy-rc.d
+                systemctl start dbus
+                mkdir -p /etc/svcmesh.d
+                echo 'data_dir = "/var/lib/svcmesh" {settings[host.name]}' >/etc/svcmesh.d/a.hcl
+                dpkg --no-triggers --install {package}
+            """)
+        server, client = hosts
+        api = "curl --fail -sS http://127.0.0.1:8500/v1"
+        client.machine.shell("svcmesh services register -name=web -port=80")
+        wait_until(lambda: passing_count(server) == 1, what=client.journal)
+        session = json.loads(client.machine.shell(f"{api}/session/create -X PUT"))["ID"]
+        client.machine.shell(f"{api}/kv/lock?acquire={session} -X PUT")
+
+        def state() -> tuple[int, str | None]:
+            (lock,) = json.loads(server.machine.shell(f"{api}/kv/lock"))
+            return passing_count(server), lock.get("Session")
+
+        with ThreadPoolExecutor() as pool:
+            for command in ("systemctl restart svcmesh", f"dpkg --no-triggers -i {upgrade}"):
+                restart, seen = pool.submit(client.machine.shell, command), {state()}
+                while not restart.done():
+                    seen.add(state())
+                restart.result()
+                assert seen | {state()} == {(1, session)}, client.journal()
+        assert client.journal().count("svcmesh agent running!") == 3
+
+        client.machine.shell("systemctl stop svcmesh")
+        wait_until(lambda: state() == (0, None), what=client.journal)
+        assert "c1" in server.machine.shell("svcmesh members -status=left")
+
+
 SETTINGS = """
 node_name = "s1"
 data_dir = "/var/lib/svcmesh"
