@@ -14,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dnsserver.directory.pool import ServicePool
+from dnsserver.names import CONNECT
 from svcmesh.catalog.records import QueryRecord, RoutingRecord
 from svcmesh.catalog.view.change_entries import Delay, subject_at
 from svcmesh.catalog.view.change_log import ChangeKind, ChangeLog
@@ -162,13 +163,16 @@ def instances_of(view: CatalogView, selectors: Iterable[Selector]) -> list[Servi
 
 
 def is_known(view: CatalogView, log: ChangeLog, service: str, tag: str | None = None) -> bool:
-    """Return whether a name has an instance that is past its start, or has lost one."""
+    """Return whether a name has an instance that is past its start, or had one that answered."""
     name = Selector(service.lower(), tag)
     are_starting = (
         log.is_starting(row.node.owner, (check.record.id for check in row.checks))
         for row in instances_of(view, [name])
     )
-    return log.departure(name.service, tag) is not None or not all(are_starting)
+    history = log.of_service(name.service.removeprefix(CONNECT))
+    has_answered = any(change.has_answered for changes in history for change in changes)
+    has_lost_one = has_answered and log.departure(name.service, tag) is not None
+    return has_lost_one or not all(are_starting)
 
 
 def local_targets(policy: RoutingRecord, datacenter: str) -> list[Selector]:

@@ -113,9 +113,13 @@ def test_starting_instance_of_the_new_server_does_not_hide_those_of_the_clients(
     d1.register("web", 81)
     cluster.wait_until(lambda: s1.dns("web.service.dc2").values == [81])
     lose(cluster, t1)
-    start_new_server(cluster, services=[{"name": "web", "port": 84, "check": {"ttl": "1h"}}])
+    starting = {"name": "web", "port": 84, "check": {"ttl": "1h"}}
+    t7 = start_new_server(cluster, services=[starting])
     for _ in cluster.during(30, every_s=5):
         assert s1.dns("web.service.dc2") == ("NOERROR", [81])
+    t7.put("agent/service/deregister/web")
+    cluster.advance(5)
+    assert s1.dns("web.service.dc2") == ("NOERROR", [81])
 
 
 def test_service_of_the_new_server_stops_resolving_once_acls_hide_it(cluster):
