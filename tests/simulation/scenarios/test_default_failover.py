@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulation.clients import NXDOMAIN
+from tests.simulation.clients import NXDOMAIN, SERVFAIL
 
 pytestmark = pytest.mark.slow
 
@@ -71,6 +71,25 @@ def test_typo_stays_unknown_and_why_names_the_datacenter_that_was_not_asked(clus
     found = c1.get("agent/why/dns/wbe")
     assert (found["Policy"], found["NotAsked"]) == ("", ["dc2"])
     assert s1.http("GET", "routing/wbe?status").status == 404
+
+
+@pytest.mark.parametrize("change", ["check/fail/service:web", "service/deregister/web"])
+def test_known_service_gets_servfail_and_an_empty_list_while_dc2_is_gone(cluster, change):
+    _, c1, t1 = start(cluster)
+    t1.kill()
+    c1.put(f"agent/{change}")
+    assert c1.dns("web.service") == SERVFAIL
+    assert c1.http("GET", "health/service/web?routed").status == 200
+
+
+def test_starting_client_gets_servfail_for_a_known_service_while_dc2_is_gone(cluster):
+    s1, c1, t1 = start(cluster)
+    s1.register("db", 80)
+    t1.kill()
+    s1.put("agent/check/fail/service:db")
+    cluster.advance(5)
+    c1.restart()
+    assert [c1.dns(f"{name}.service") for name in ("db", "typo")] == [SERVFAIL, NXDOMAIN]
 
 
 def test_lookup_that_the_default_answers_does_not_count_as_failed(cluster):

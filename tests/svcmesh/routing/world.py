@@ -3,7 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from functools import wraps
+from functools import partial, wraps
 from inspect import Signature, signature
 from random import Random
 from typing import Any
@@ -16,8 +16,10 @@ from dnsserver.responder.pending import LookUp
 from svcmesh.catalog.records import Body, CheckRecord, Locality, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.changes import NodeBound, OwnNode, RecordChanged
+from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.topology import DcPlace
+from svcmesh.routing.default import is_known_service
 from svcmesh.routing.remote import RemoteTargets
 from svcmesh.routing.router import UNRESTRICTED, Router
 from tests.support import virtual
@@ -34,6 +36,7 @@ class World:
         self.there = RemoteDatacenter()
         self.datacenters = ["dc1", "dc2"]
         self.is_partial, self.knows_datacenters = False, True
+        is_known = partial(is_known_service, self.view, ChangeLog(started_utc=0))
         self.names = new_remote_names(
             self.there, only_passing=False, max_stale_s=600, rng=Random(1)
         )
@@ -42,7 +45,7 @@ class World:
         )
         self.directory = new_catalog_directory(
             self.view, is_ready=lambda: True, is_partial=lambda: self.is_partial, rng=Random(1),
-            others=self.names, remote_targets=self.remote,
+            others=self.names, remote_targets=self.remote, is_known_service=is_known,
         )  # fmt: skip
         self.router = Router(self.view, self.remote, lambda: False)
         self.reconfigure()
