@@ -23,6 +23,9 @@ class NoOtherDatacenters:
     def lacks_local_servers(self) -> bool:
         return False
 
+    def is_evicted(self, _: RemoteName) -> bool:
+        return False
+
     def is_lost(self, _: str) -> bool:
         return False
 

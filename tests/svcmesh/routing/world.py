@@ -34,11 +34,15 @@ class World:
     def __init__(self) -> None:
         self.view = CatalogView(local_node_id=NodeId("n1"), datacenter="dc1", index_start=1)
         self.there = RemoteDatacenter()
-        self.datacenters = ["dc1", "dc2"]
+        self.datacenters, self.listing_s = ["dc1", "dc2"], 0.0
         self.is_partial, self.knows_datacenters = False, True
         is_known = partial(is_known_service, self.view, ChangeLog(started_utc=0))
         self.names = new_remote_names(
-            self.there, only_passing=False, max_stale_s=600, rng=Random(1)
+            self.there,
+            only_passing=False,
+            max_stale_s=600,
+            rng=Random(1),
+            is_known_service=is_known,
         )
         self.remote = RemoteTargets(
             self.names, self._places, lambda: self.knows_datacenters, Random(1)
@@ -52,6 +56,8 @@ class World:
         self.node(1)
 
     async def _places(self) -> list[DcPlace]:
+        if self.listing_s:
+            await asyncio.sleep(self.listing_s)
         return [DcPlace(name, ()) for name in self.datacenters]
 
     def reconfigure(self, config: DnsConfig | None = None, **settings: Any) -> None:
