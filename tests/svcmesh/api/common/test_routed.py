@@ -8,11 +8,11 @@ import pytest
 from dnsserver import RemoteLookupFailure
 from dnsserver.directory.instances import NodeAnswer, ServiceAnswer
 from dnsserver.directory.pool import ServicePool
-from svcmesh.api.common.routed import REMOTE_POLL_S
 from svcmesh.catalog.readiness import Doubt
 from svcmesh.catalog.records import Locality, NamedPort, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import OwnNode
 from svcmesh.catalog.replica.repair.sync_stages import Sync
+from svcmesh.routing.followers import CHECK_S
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls
 from tests.svcmesh.api.catalogs import add_node
@@ -55,8 +55,10 @@ def ids(answer):
 
 
 @in_virtual_time
-async def test_query_times_out_although_its_policy_is_evaluated_repeatedly(api):
-    assert (ids(await (await api.watch())), now()) == ([], 10)
+async def test_query_times_out_without_evaluating_its_policy_while_nothing_changes(api):
+    query, route, evaluated_at = await api.watch(), api.agent.router.route, []
+    api.agent.router.route = lambda *arguments: evaluated_at.append(now()) or route(*arguments)
+    assert (ids(await query), now(), evaluated_at) == ([], 10, [10])
 
 
 @in_virtual_time
@@ -79,7 +81,7 @@ async def test_query_notices_instances_in_another_datacenter(api):
     query, node = await api.watch(), NodeAnswer("far", "10.2.0.1")
     api.remote = api.remote.like(ServiceAnswer(node, "web", at, 80, 1) for at in ("10.2.0.2", ""))
     assert ids(await query) == ["dc2/web/10.2.0.1:80", "dc2/web/10.2.0.2:80"]
-    assert now() <= 1 + REMOTE_POLL_S
+    assert now() <= 1 + CHECK_S
 
 
 @in_virtual_time
@@ -121,7 +123,7 @@ async def test_query_follows_the_default_policy_with_rising_indexes(api):
         change()
         changed_at, answer = now(), await query
         assert (ids(answer), answer.index > index) == (expected, True)
-        assert now() <= changed_at + REMOTE_POLL_S
+        assert now() <= changed_at + CHECK_S
 
 
 @in_virtual_time
