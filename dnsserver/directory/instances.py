@@ -49,3 +49,5 @@ class ServiceAnswer:
     lan_ipv4: Final[str] = ""
     """The service's `lan_ipv4` tagged address, used as for a node. DNS ignores its port."""
     lan_ipv6: Final[str] = ""
+    meta: Final[dict[str, str] | None] = None
+    """The service's metadata, if the directory keeps it. DNS never publishes it."""

@@ -9,8 +9,8 @@ from random import Random
 
 from dnsserver.names import CONNECT
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.catalog.view.answers import at_port, has_port, instance_answer, node_answer
-from svcmesh.catalog.view.health import instance_status, is_passing
+from svcmesh.catalog.view.answers import has_port, node_answer
+from svcmesh.catalog.view.health import instance_status
 from svcmesh.dns.remote_codec import (
     INSTANCES_MAX,
     FoundInstances,
@@ -18,10 +18,10 @@ from svcmesh.dns.remote_codec import (
     LookupNode,
     LookupPort,
     LookupService,
-    RemoteInstance,
-    pack_instance,
+    pack_instances,
     pack_node,
     port_of,
+    with_meta,
 )
 from svcmesh.lib.golang.urls import path_segment
 from svcmesh.migration.coexistence.blocking import index_of
@@ -45,13 +45,16 @@ def name_methods(reads: ConsulReads, rng: Random) -> Mapping[str, Method]:
             index=int(lookup.version or 0),
             wait_s=lookup.wait_s,
         )
-        found = []
-        for row in instances_untrusted(response.body):
-            if instance_status(row) is not HealthStatus.CRITICAL and has_port(row, port):
-                shown = at_port(instance_answer(row, prefers_wan=lookup.prefers_wan), row, port)
-                found.append(pack_instance(RemoteInstance(shown, is_passing(row))))
-        sample = rng.sample(found, min(len(found), INSTANCES_MAX))
-        return FoundInstances(str(index_of(response)), sample)
+        rows = [
+            row
+            for row in instances_untrusted(response.body)
+            if instance_status(row) is not HealthStatus.CRITICAL and has_port(row, port)
+        ]
+        rows = rng.sample(rows, min(len(rows), INSTANCES_MAX))
+        packed = pack_instances(rows, port, prefers_wan=lookup.prefers_wan)
+        if lookup.wants_meta:
+            packed = with_meta(packed, [row.record.meta for row in rows]) or packed
+        return FoundInstances(str(index_of(response)), packed)
 
     async def node(datacenter: str, lookup: LookupNode) -> FoundNode:
         response = await reads.read(

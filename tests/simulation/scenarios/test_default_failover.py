@@ -92,6 +92,15 @@ def test_starting_client_gets_servfail_for_a_known_service_while_dc2_is_gone(clu
     assert [c1.dns(f"{name}.service") for name in ("db", "typo")] == [SERVFAIL, NXDOMAIN]
 
 
+def test_routed_list_has_the_metadata_of_remote_instances_and_follows_it(cluster):
+    _, c1, t1 = start(cluster)
+    for value in "20", "30":
+        t1.register("far", 82, Meta={"max_conns": value})
+        cluster.advance(3)
+        [entry] = c1.get("health/service/far?routed")
+        assert entry["Service"]["Meta"] == {"max_conns": value}
+
+
 def test_lookup_that_the_default_answers_does_not_count_as_failed(cluster):
     s1, c1, t1 = start(cluster)
     t1.register("far", 82)

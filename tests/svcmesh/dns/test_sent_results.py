@@ -9,7 +9,7 @@ from svcmesh.acl.authorizer import EVERYTHING, AccessLevel, Authorizer, Resource
 from svcmesh.catalog.readiness import Sync
 from svcmesh.catalog.records import Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
-from svcmesh.dns import remote_methods, sent_results
+from svcmesh.dns import remote_codec, remote_methods, sent_results
 from svcmesh.dns.remote_codec import FoundInstances, LookupService, digest_of
 from svcmesh.dns.remote_differences import fetch_by_difference
 from svcmesh.net.rpc import RpcError
@@ -74,10 +74,8 @@ class Watcher:
 
 @in_virtual_time
 async def test_result_is_built_once_for_each_change_and_set_of_permissions(monkeypatch):
-    packed, pack = [], remote_methods.pack_instance
-    monkeypatch.setattr(
-        remote_methods, "pack_instance", lambda one: packed.append(one) or pack(one)
-    )
+    packed, pack = [], remote_codec.pack_instance
+    monkeypatch.setattr(remote_codec, "pack_instance", lambda one: packed.append(one) or pack(one))
     source = Source()
     watchers = [Watcher(source, token, address=token) for token in ("all", "a", "also_a")]
     assert [await one.fetch() for one in watchers] == ["a1 a2 b1", "a1 a2", "a1 a2"]
