@@ -3,6 +3,8 @@
 from collections.abc import Collection
 from typing import Final, get_args
 
+from msgspec.structs import replace
+
 from svcmesh.catalog.records import (
     DEFAULT_POLICY,
     ROUTING_LIST_MAX,
@@ -12,6 +14,7 @@ from svcmesh.catalog.records import (
     RoutingRecord,
     WeightedTarget,
 )
+from svcmesh.catalog.view.routing import remote_targets
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.golang.json_fields import JsonFields
 from svcmesh.routing.names import is_valid_name, split_name
@@ -31,6 +34,7 @@ _READ_ONLY: Final = (
     "Withdrawn",
     "DNSTTL",
     "Inherited",
+    "Move",
 )
 """Fields of responses. They are skipped, so that a policy that was read can be written back."""
 
@@ -80,22 +84,25 @@ def parse_policy(name: str, body: object) -> RoutingRecord:
     )
     fields.skip(*_READ_ONLY)
     fields.finish()
-    if name == DEFAULT_POLICY:
-        _check_default(record)
-    return record
+    if name != DEFAULT_POLICY:
+        return record
+    _check_default(record)
+    # The targets do not apply without a healthy local instance, and agents of 2.1 ignore them.
+    failover = (*dict.fromkeys((*remote_targets(record), *record.failover)),)
+    _check_length("Failover (with the Targets in other datacenters)", len(failover))
+    return replace(record, failover=failover)
 
 
 def _check_default(record: RoutingRecord) -> None:
-    """Reject the fields with which the default policy would change a healthy service's answer."""
+    """Reject the fields that make sense only for one service."""
     for field, is_set in (
-        ("Targets", record.targets != (WeightedTarget(DEFAULT_POLICY, 1),)),
         ("MinHealthy", record.min_healthy != 1),
         ("Prefer", record.prefer),
         ("FailOpen", record.fails_open),
         ("Weighted", record.is_weighted),
     ):
         if is_set:
-            raise PolicyError(field, "the default policy accepts only NearestN and Failover")
+            raise PolicyError(field, "the default policy accepts only Targets, Failover, NearestN")
 
 
 def reject_domains(record: RoutingRecord, domains: Collection[str]) -> None:
@@ -138,8 +145,10 @@ def _targets(fields: JsonFields, policy: str) -> tuple[WeightedTarget, ...]:
             raise PolicyError(f"{path}.Weight", f"expected 0 to {ROUTING_WEIGHT_MAX}, got null")
         weight = _number(entry, "Weight", f"{path}.Weight", 0, ROUTING_WEIGHT_MAX, default=1)
         entry.finish()
-        if not name == policy == DEFAULT_POLICY:
+        if policy != DEFAULT_POLICY:
             name = _target_name(f"{path}.Name", name)
+        elif name != DEFAULT_POLICY:
+            name = _in_datacenter(f"{path}.Name", name)
         targets.append(WeightedTarget(name, weight))
     if targets and not any(target.weight for target in targets):
         raise PolicyError("Targets", "expected at least one Weight above 0")
@@ -149,11 +158,11 @@ def _targets(fields: JsonFields, policy: str) -> tuple[WeightedTarget, ...]:
 def _failover(fields: JsonFields, policy: str) -> tuple[str, ...]:
     names = fields.strings("Failover")
     _check_length("Failover", len(names))
-    parse = _default_failover if policy == DEFAULT_POLICY else _target_name
+    parse = _in_datacenter if policy == DEFAULT_POLICY else _target_name
     return tuple(parse(f"Failover[{position}]", name) for position, name in enumerate(names))
 
 
-def _default_failover(path: str, name: str) -> str:
+def _in_datacenter(path: str, name: str) -> str:
     start, _, datacenter = name.rpartition(".")
     if start.lower() != f"{DEFAULT_POLICY}.service" or not is_valid_name(datacenter):
         raise PolicyError(path, f"expected *.service.DATACENTER, got {name!r:.100}")

@@ -1,17 +1,19 @@
 """Selects the instances with a named port among those that a routing policy has chosen. No I/O.
 
 The port has no part in the policy's decision, so all names of a service lead to the same target.
+The exception is a move, which returns to the local instances instead of leaving a name empty.
 """
 
 from collections.abc import Sized
 
 from msgspec.structs import replace
 
-from svcmesh.routing.evaluation import Decision, Source, Step, Unreachable
+from svcmesh.catalog.records import RoutingRecord, is_move
+from svcmesh.routing.evaluation import Choice, Decision, Source, Step, Unreachable, stages_of
 
 
 def select_port[Local: Sized](
-    decision: Decision[Local], source: Source[Local], port: str
+    policy: RoutingRecord, decision: Decision[Local], source: Source[Local], port: str
 ) -> Decision[Local] | None:
     """Restrict `decision` to a lowercase port name. Return None if `source` has to fetch first."""
     results = []
@@ -34,5 +36,19 @@ def select_port[Local: Sized](
             step_if_empty, result = Step.UNREACHABLE, result.last_known
         if result:
             choices.append(replace(choice, instances=result))
+    if not choices and is_move(policy):
+        return _stay_local(policy, decision, source, port)
     step = decision.step if choices else step_if_empty
     return replace(decision, step=step, choices=tuple(choices))
+
+
+def _stay_local[Local: Sized](
+    move: RoutingRecord, decision: Decision[Local], source: Source[Local], port: str
+) -> Decision[Local] | None:
+    _, stage, *_ = stages_of(move, source.datacenter)
+    (local,) = stage.targets
+    if (found := source.local(replace(local.selector, port=port))) is None:
+        return None
+    if not len(found):
+        return replace(decision, step=Step.NONE, choices=())
+    return replace(decision, step=Step.FAILOVER, choices=(Choice(local, found),), stage=stage)
