@@ -36,6 +36,7 @@ SHAPES: Final[dict[str, Shape]] = {
     "GET /v1/acl/templated-policies": {str: {"TemplateName": str}},
     "GET /v1/acl/templated-policy/": {"TemplateName": str},
     "GET /v1/acl/tokens": [{"AccessorID": str}],
+    "GET /v1/acl/usage": {"Since": str, "Tokens": [{"AccessorID": str, "Seen": list}]},
     "GET /v1/agent/checks": {str: {"ServiceID": str}},
     "GET /v1/agent/connect/ca/leaf/": {"CertPEM": str},
     "GET /v1/agent/consistency": {"Peers": list},

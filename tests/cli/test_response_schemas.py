@@ -38,6 +38,7 @@ QUERYING_COMMANDS = (
     "acl templated-policy list", "acl templated-policy preview -name=t",
     "acl templated-policy read -name=t",
     "acl token delete -id=1", "acl token list", "acl token read -self", "acl token update -id=1",
+    "acl token usage",
     "catalog datacenters", "catalog nodes", "catalog services", "catalog services -node=n",
     "catalog import {file}",
     "catalog services -global", "changes", "config delete -kind=k -name=n", "config list -kind=k",

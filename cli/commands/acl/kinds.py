@@ -373,7 +373,8 @@ role: Final = ROLE.group(
     read=Lazy(".acl.commands", "read_role_command", ROLE.summary("read"), ROLE)
 )
 token: Final = TOKEN.group(
-    clone=Lazy(".acl.token", "clone", "Create a token with the same permissions")
+    clone=Lazy(".acl.token", "clone", "Create a token with the same permissions"),
+    usage=Lazy(".acl.usage", "usage", "Show when and where tokens were last seen"),
 )
 binding_rule: Final = RULE.group()
 auth_method: Final = METHOD.group()

@@ -204,6 +204,8 @@ def _describe_grant(grant: Json) -> str:
 _META: Final = Flag("meta", kind="bool", help="Also show the hash and the Raft indexes.")
 RECORDS_WITH_OUTPUT: Final[Any] = FlagGroup((*READ_FLAGS, FORMAT, _META), Records)
 """Parameter default that gives a command a `Records`, with the `-format` and `-meta` flags."""
+RECORDS_WITH_FORMAT: Final[Any] = FlagGroup((*READ_FLAGS, FORMAT), Records)
+"""The same without `-meta`, for a command that prints something other than records."""
 RECORDS: Final[Any] = FlagGroup(READ_FLAGS, Records)
 """Parameter default that gives a `Records` to a command that prints no records."""
 
