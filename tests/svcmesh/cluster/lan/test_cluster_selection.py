@@ -161,3 +161,11 @@ def test_servers_that_failed_before_a_recovery_do_not_count_against_it() -> None
     followed = new_selected_cluster()
     assert selected(followed, a=of(G), b=of(G), c=of(G)) == {"a", "b", "c"}
     assert selected(followed, "c", a=of(H, G), b=of(G), c=of(G)) == {"a"}
+
+
+def test_size_of_the_former_cluster_does_not_count_against_a_second_recovery() -> None:
+    followed = new_selected_cluster()
+    servers = {"a": of(H, G), "b": of(G), "c": of(G), "x": of("x", G, H)}
+    assert selected(followed, "x", **servers) == {"b", "c"}
+    assert selected(followed, "b", "c", "x", **servers) == {"a"}
+    assert selected(followed, "b", "c", **servers) == {"x"}

@@ -17,6 +17,7 @@ from svcmesh.store.server.transport import PeerTransport
 from svcmesh.store.state.machine import StoreState
 from tests.support.builders import new_consensus, new_peer_discovery
 from tests.support.patience import until
+from tests.svcmesh.store.server.group import QUICK
 
 ALIVE, FAILED, LEFT = ServerLiveness
 
@@ -37,7 +38,7 @@ class Server:
 
     def __init__(self):
         transport = PeerTransport("a", self, lambda _: None)
-        self.consensus = new_consensus("a", StoreState(), MemoryDisk(), transport)
+        self.consensus = new_consensus("a", StoreState(), MemoryDisk(), transport, config=QUICK)
         self._discovery = new_peer_discovery(self.consensus, self, list)
         self.fence = RecoveryFence(self.consensus, self, self._discovery)
         self._reply = None
@@ -106,6 +107,16 @@ def test_only_the_recovery_of_a_member_fences(node_id, cluster, is_b_removed, is
             return await server.is_fenced_after(known(node_id, cluster), reply=(node_id, cluster))
 
     assert asyncio.run(main()) is is_fenced
+
+
+def test_former_member_is_forgotten_once_the_cluster_has_had_another():
+    async def main():
+        async with server_with_member_b() as server:
+            for non_voters in (), ("c",), ():
+                await server.set_non_voters(*non_voters)
+            return await server.is_fenced_after(known("b", RIVAL), reply=("b", RIVAL))
+
+    assert not asyncio.run(main())
 
 
 @pytest.mark.parametrize(
