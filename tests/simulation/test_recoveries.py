@@ -13,6 +13,7 @@ RECOVERY = (
     "delete all c2 b; check; {}; recover s1; check"
 )
 PURGE = "skip 26; wait 70; check"
+SPLIT = "cluster s1 s2 s3 c1; write all c1 a 1; settle; {}; check"
 
 
 @pytest.mark.parametrize(
@@ -41,3 +42,16 @@ def test_recovery_that_writes_old_records_again_violates_an_invariant(cluster, m
 
     monkeypatch.setattr(external_records, "recover", write_again)
     assert run_schedule(cluster, RECOVERY.format("")).keys() == {"durable-external"}
+
+
+@pytest.mark.parametrize("step", ["recover_and_return s2 s2", "recover_by_mistake s1 s3 c1"])
+def test_only_one_store_accepts_writes_after_a_recovery(cluster, step):
+    assert run_schedule(cluster, SPLIT.format(step)) == {}
+
+
+@pytest.mark.parametrize("step", ["recover_and_return s1 s1", "recover_by_mistake s1 s1"])
+def test_servers_without_the_fence_violate_an_invariant(cluster, monkeypatch, step):
+    monkeypatch.setattr(
+        "svcmesh.store.server.consensus.Consensus.set_fenced", lambda *_, **__: None
+    )
+    assert run_schedule(cluster, SPLIT.format(step)).keys() == {"one-store"}

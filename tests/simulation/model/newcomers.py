@@ -6,7 +6,7 @@ The model does not track the hosts that these steps add, so each must be the las
 from gossip.driver.joins import STAGGER_S
 from tests.simulation.kernel.network import network
 from tests.simulation.model.records import port_of
-from tests.simulation.model.recoveries import RecoverySteps
+from tests.simulation.model.split_brain import SplitBrainSteps
 from tests.simulation.node import FAILED
 
 JOIN_S = 8
@@ -15,7 +15,7 @@ REBUILD_S = 20
 """How long a rebuilt datacenter stays without clients."""
 
 
-class NewcomerSteps(RecoverySteps):
+class NewcomerSteps(SplitBrainSteps):
     def scale_out(self, silent_count):
         """Start three clients whose join addresses are each other, silent hosts and one server.
 

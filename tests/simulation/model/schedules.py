@@ -38,7 +38,7 @@ SMALL_SIDE_HOST_COUNT = 28
 RESTARTS_EVERY = 12
 """One in this many seeds has many clients, and begins by restarting several of them together."""
 OLD_STATE_EVERY = 2
-"""One in this many seeds ends with a missed revocation or a recovery, if its cluster allows it."""
+"""One in this many seeds ends with a missed revocation and a recovery, if its cluster allows."""
 WAITS_S = (0.01, 0.3, 1, 3, 8, 20, 45)
 ROUNDS = 3
 INIT_SHARE = 0.25
@@ -155,10 +155,23 @@ def random_schedule(seed):
 
 
 def old_state_steps(rng, hosts, *, has_acls):
-    """Return steps in which an agent misses a revocation, or the first snapshot is recovered."""
+    """Return steps in which an agent misses a revocation, and a server is recovered."""
+    steps, servers = [], [host for host in hosts if host[0] == "s"]
     if has_acls:
-        return [f"miss_revocation {rng.choice([one for one in hosts if one[0] in 'sc'])}", "check"]
-    return ["recover s1", "check"] if all(one[0] == "c" for one in hosts[1:]) else []
+        steps += [
+            f"miss_revocation {rng.choice([one for one in hosts if one[0] in 'sc'])}",
+            "check",
+        ]
+    elif all(one[0] == "c" for one in hosts[1:]):
+        steps += ["recover s1", "check"]
+    if len(servers) == 3:
+        recovered_and_restarted = " ".join(rng.choices(servers, k=2))
+        recoveries = (
+            f"recover_and_return {recovered_and_restarted}",
+            f"recover_by_mistake {recovered_and_restarted} {rng.choice(('', 'c1'))}".strip(),
+        )
+        steps += [rng.choice(recoveries), "check"]
+    return steps
 
 
 def with_wan_delays(steps, rng):
