@@ -1,18 +1,15 @@
 """`svcmesh migrate check`: reports what a host's migration preserves, and what blocks it."""
 
-import json
 import platform
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import tls_settings
-from svcmesh.config.validation import ValidationReport, validate_files
 from svcmesh.errors import ConfigError, StorageError
-from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
 from svcmesh.migration.host.preflight import (
     OPEN_HTTP,
@@ -28,31 +25,24 @@ from svcmesh.migration.host.sandbox import sandbox_risks
 from svcmesh.migration.host.sidecars import restart_advice, sidecar_losses, unchecked_upstreams
 from svcmesh.migration.snapshot.acl import JWT
 from svcmesh.migration.snapshot.oidc import OIDC
-from svcmesh.net.api_connection import TlsFiles
 from svcmesh.net.tls.contexts import TlsMaterial
 from svcmesh.services.definitions.config_entries import UNSUPPORTED_KINDS
 from svcmesh.services.definitions.services import definition_to_json
 
-from ...client import HTTP_FLAGS, Client, Json, NotFoundError, access_from_flags
+from ...client import HTTP_FLAGS, Client, Json
 from ...errors import ApiError, CommandError
 from ...flags import command, flag
 from ...output import echo
+from .consul_agent import DEFAULT_DATA_DIR, examine_files, probe_servers, query_agent, read_list
 from .host_context import (
-    SERVER_TIMEOUT_S,
-    agent_address,
     chains_of,
-    probe_server,
     storage_failure,
     tls_files,
 )
 
-_NO_FEATURE: Final = re.compile("ACL support disabled|invalid config entry kind")
 _IGNORED: Final = re.compile("is ignored|has no effect")
 
 DEFAULT_FILES: Final = "/etc/consul.d"
-DEFAULT_DATA_DIR: Final = Path("/opt/consul")
-HTTP_PORT: Final = 8500
-HTTPS_PORT: Final = 8501
 
 
 @command(flags=HTTP_FLAGS)
@@ -73,15 +63,15 @@ def check(
     start.
     """
     paths = [Path(item) for item in config_dir or (DEFAULT_FILES,)]
-    files = _examine(paths, DEFAULT_DATA_DIR, ())
+    files = examine_files(paths, DEFAULT_DATA_DIR, ())
     debug: Json = {}
     agent, agent_errors = None, list[str]()
     try:
-        agent, debug = _agent(files.config, http)
+        agent, debug = query_agent(files.config, http)
     except (ApiError, CommandError) as error:
         agent_errors = [str(error)]
     flags = [*from_command_line(debug, files.given, host_name=platform.node())]
-    report = _examine(paths, debug.get("DataDir") or DEFAULT_DATA_DIR, flags)
+    report = examine_files(paths, debug.get("DataDir") or DEFAULT_DATA_DIR, flags)
     config = report.config
     consul_dir = DEFAULT_DATA_DIR if config is None or config.data_dir is None else config.data_dir
     persisted, read_error = ConsulState(""), ""
@@ -89,7 +79,7 @@ def check(
         persisted = read_consul_dir(consul_dir)
     except StorageError as error:
         read_error = str(storage_failure(error))
-    servers = {} if agent is None else _servers(agent, debug, tls_files(config), agent_errors)
+    servers = {} if agent is None else probe_servers(agent, debug, tls_files(config), agent_errors)
     notes = [warning for warning in report.warnings if _IGNORED.search(warning)]
     changes = [*report.problems, *(warning for warning in report.warnings if warning not in notes)]
     to_do = [
@@ -138,22 +128,6 @@ def check(
     return 1 if to_do or report.problems else 0
 
 
-def _examine(paths: Sequence[Path], data_dir: object, flags: Iterable[str]) -> ValidationReport:
-    """Validate Consul's configuration files as a svcmesh configuration.
-
-    `data_dir` and `flags`, the Consul agent's command-line settings as HCL lines, are applied
-    first, so the files override them.
-
-    Raises:
-        CommandError: A file cannot be read.
-    """
-    try:
-        before = "\n".join([f"data_dir = {json.dumps(str(data_dir))}", *flags])
-        return validate_files(paths, before=before)
-    except ConfigError as error:
-        raise CommandError(str(error)) from None
-
-
 def _expired(config: AgentConfig) -> list[str]:
     try:
         return expired_certificates(TlsMaterial(tls_settings(config)).certificates)
@@ -192,61 +166,6 @@ def _services(agent: Client | None, persisted: ConsulState) -> dict[str, Json]:
     return {service.id: definition_to_json(service) for service in persisted.services}
 
 
-def _agent(config: AgentConfig | None, http: Mapping[str, object]) -> tuple[Client, Json]:
-    """Return a client for this host's Consul agent, and the agent's `DebugConfig`.
-
-    Raises:
-        ApiError: The agent is unreachable or denies the token.
-        CommandError: The flags are invalid, or the agent is already a svcmesh agent.
-    """
-    address = http.get("http_addr")
-    if not address and config is not None:
-        address = agent_address(config)
-    agent = Client(access_from_flags({**http, "http_addr": address}))
-    agent_self = agent.read("/v1/agent/self", timeout_s=SERVER_TIMEOUT_S).value
-    if "svcmesh" in agent_self.get("Member", {}).get("Tags", {}):
-        raise CommandError("A svcmesh agent is already running on this host")
-    return agent, agent_self.get("DebugConfig") or {}
-
-
-def _list(agent: Client, path: str, errors: list[str]) -> list[Json]:
-    """Read a list from the Consul agent. If that fails, add to `errors` and return an empty list.
-
-    It is no error if Consul lacks the feature, because it is too old or has ACLs disabled.
-    """
-    try:
-        return [*(agent.get(path) or ())]
-    except NotFoundError:
-        pass
-    except ApiError as error:
-        if not _NO_FEATURE.search(str(error)):
-            errors.append(f"{path} was not checked: {error}")
-    return []
-
-
-def _servers(agent: Client, debug: Json, tls: TlsFiles, errors: list[str]) -> dict[str, str]:
-    """Return {address: error, or "" if reachable} for each Consul server, trying HTTPS first.
-
-    An unreachable server is named with the local agent's port, which it most likely uses too.
-    """
-    found = {}
-    own_http, own_https = ("", debug.get("HTTPPort", 0)), ("https://", debug.get("HTTPSPort", 0))
-    ports = [own_https, ("https://", HTTPS_PORT), own_http, ("", HTTP_PORT)]
-    likeliest = next(pair for pair in (own_http, own_https, ("", HTTP_PORT)) if pair[1] > 0)
-    for server in _list(agent, "/v1/catalog/service/consul", errors):
-        failures = {}
-        for scheme, port in dict.fromkeys(pair for pair in ports if pair[1] > 0):
-            address = scheme + join_host_port(server["Address"], port)
-            if (reason := probe_server(address, tls)) is None:
-                found[address] = ""
-                break
-            failures[scheme, port] = address, reason
-        else:
-            address, reason = failures[likeliest]
-            found[address] = f"cannot reach this Consul server's HTTP API: {reason}"
-    return found
-
-
 def _overridden(services: Mapping[str, Json]) -> Iterator[str]:
     """Yield a warning for each service with `EnableTagOverride`, whose tags will be reset."""
     for name, service in services.items():
@@ -259,7 +178,7 @@ def _overridden(services: Mapping[str, Json]) -> Iterator[str]:
 
 def _auth_methods(agent: Client, errors: list[str]) -> Iterator[str]:
     """Yield a warning for each auth method that svcmesh does not fully support."""
-    for method in _list(agent, "/v1/acl/auth-methods", errors):
+    for method in read_list(agent, "/v1/acl/auth-methods", errors):
         subject = f'auth method "{method["Name"]}"'
         if method["Type"] == OIDC:
             yield (
@@ -276,5 +195,5 @@ def _auth_methods(agent: Client, errors: list[str]) -> Iterator[str]:
 def _mesh(agent: Client, errors: list[str]) -> Iterator[str]:
     """Yield a warning for each unsupported kind of config entry that the cluster uses."""
     for kind in UNSUPPORTED_KINDS:
-        if count := len(_list(agent, f"/v1/config/{kind}", errors)):
+        if count := len(read_list(agent, f"/v1/config/{kind}", errors)):
             yield f"config entries {kind}: {count} in this cluster will not be migrated"

@@ -58,7 +58,7 @@ def test_reachable_servers_are_suggested_and_probed_without_a_token(
     run: Run, api: StubApi, files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     where = api.address.removeprefix("http://")
-    monkeypatch.setattr("cli.commands.migrate.check.HTTP_PORT", int(where.partition(":")[2]))
+    monkeypatch.setattr("cli.commands.migrate.consul_agent.HTTP_PORT", int(where.partition(":")[2]))
     monkeypatch.setenv("CONSUL_HTTP_TOKEN", "secret")
     for path in ("self", "services"):
         api.answer(f"/v1/agent/{path}", {"web": {"ID": "web", "EnableTagOverride": True}})
@@ -86,8 +86,8 @@ def test_servers_are_probed_on_the_http_port_of_the_local_agent(
 def test_unreachable_servers_produce_configuration_advice(
     run: Run, api: StubApi, files: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.commands.migrate.check.HTTP_PORT", 1)
-    monkeypatch.setattr("cli.commands.migrate.check.HTTPS_PORT", 1)
+    monkeypatch.setattr("cli.commands.migrate.consul_agent.HTTP_PORT", 1)
+    monkeypatch.setattr("cli.commands.migrate.consul_agent.HTTPS_PORT", 1)
     (files / "watch.hcl").write_text(
         'enable_local_script_checks = true watches = [{type = "nodes", args = ["/bin/true"]}]'
     )
@@ -197,7 +197,9 @@ def test_unreadable_discovery_chain_is_reported(run: Run, api: StubApi, files: P
 def test_unreachable_server_is_named_with_the_local_agents_port(
     run, api, files, monkeypatch, ports, address
 ) -> None:
-    monkeypatch.setattr("cli.commands.migrate.check.probe_server", lambda at, _: f"{at} refuses")
+    monkeypatch.setattr(
+        "cli.commands.migrate.consul_agent.probe_server", lambda at, _: f"{at} refuses"
+    )
     api.answer("/v1/agent/self", {"Config": {}, "DebugConfig": ports})
     api.answer("/v1/catalog/service/consul", [{"Node": "s1", "Address": "127.0.0.9"}])
     out = run("migrate", "check", f"-config-dir={files}", f"-http-addr={api.address}").out
