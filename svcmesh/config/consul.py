@@ -25,14 +25,14 @@ def resolve_consul(
     Raises:
         ConfigError: A value is invalid. The message names the setting.
     """
-    servers = _addresses(values.texts("consul.servers"), at="consul.servers")
+    servers = parse_addresses(values.texts("consul.servers"), at="consul.servers")
     others = {}
     for given, texts in values.lists("consul.datacenters").items():
         name = given.lower()
         at = f"consul.datacenters.{given}"
         if name == datacenter:
             raise ConfigError(f"{at}: is the local datacenter: list its servers in consul.servers")
-        others[name] = _addresses(texts, at=at)
+        others[name] = parse_addresses(texts, at=at)
         if not others[name]:
             raise ConfigError(f"{at}: expected at least one server address, got none")
     consul_dir = values.text("consul.data_dir")
@@ -51,7 +51,7 @@ def resolve_consul(
     }
 
 
-def _addresses(texts: Sequence[str], *, at: str) -> tuple[ConsulAddress, ...]:
+def parse_addresses(texts: Sequence[str], *, at: str) -> tuple[ConsulAddress, ...]:
     found = (_address(text, at=f"{at}[{index}]") for index, text in enumerate(texts))
     return tuple(dict.fromkeys(found))
 

@@ -42,13 +42,6 @@ data_dir = "/opt/consul"
 retry_join = ["127.0.0.2"]
 service { name = "web", port = 80 }
 """
-SVCMESH_SETTINGS = """\
-data_dir = "/var/lib/svcmesh"
-consul {
-  servers = ["127.0.0.2:8500"]
-  data_dir = "/opt/consul"
-}
-"""
 CHECKOUT_DROP_IN = """\
 [Service]
 PrivateTmp=no
@@ -60,7 +53,7 @@ GROUPS = "consul:x:991:\nsvcmesh:x:992:\n"
 
 
 def write_files(folder: Path) -> None:
-    """Write the files that the packages would install and an operator would configure."""
+    """Write the files that the packages would install and Consul's configuration."""
     units = {"consul.service": CONSUL_UNIT}
     units["svcmesh.service"] = (ROOT / "packaging/debian/svcmesh.service").read_text()
     run = shlex.join([sys.executable, "-m", "svcmesh_cli"])
@@ -71,8 +64,7 @@ def write_files(folder: Path) -> None:
         "usr/bin/consul": f'#!/bin/sh\nexec {CONSUL} "$@"\n',
         "opt/consul/.keep": "",
         "etc/consul.d/consul.hcl": SETTINGS,
-        "etc/svcmesh.d/consul.hcl": SETTINGS,
-        "etc/svcmesh.d/zz-guest.hcl": SVCMESH_SETTINGS,
+        "etc/svcmesh.d/examples/.keep": "",
         "etc/systemd/system/svcmesh.service.d/checkout.conf": CHECKOUT_DROP_IN,
         **{f"etc/systemd/system/{name}": text for name, text in units.items()},
     }

@@ -9,17 +9,21 @@ from typing import Final
 
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import tls_settings
-from svcmesh.errors import ConfigError, StorageError
+from svcmesh.errors import ConfigError, StorageError, SvcmeshError
+from svcmesh.migration.host.command_line import settings_hcl
 from svcmesh.migration.host.consul_dir import ConsulState, read_consul_dir
 from svcmesh.migration.host.preflight import (
     OPEN_HTTP,
+    SAFE_SERVERS,
     advice,
-    differences,
+    consul_block,
     expired_certificates,
     from_command_line,
     own_settings,
     security_advice,
+    uses_default_domain,
 )
+from svcmesh.migration.host.protections import Settings
 from svcmesh.migration.host.raft_dir import RaftDir
 from svcmesh.migration.host.sandbox import sandbox_risks
 from svcmesh.migration.host.sidecars import restart_advice, sidecar_losses, unchecked_upstreams
@@ -33,11 +37,18 @@ from ...client import HTTP_FLAGS, Client, Json
 from ...errors import ApiError, CommandError
 from ...flags import command, flag
 from ...output import echo
-from .consul_agent import DEFAULT_DATA_DIR, examine_files, probe_servers, query_agent, read_list
+from .consul_agent import (
+    DEFAULT_DATA_DIR,
+    count_svcmesh_servers,
+    examine_files,
+    leader_settings,
+    probe_servers,
+    query_agent,
+    read_list,
+)
 from .host_context import (
     chains_of,
     storage_failure,
-    tls_files,
 )
 
 _IGNORED: Final = re.compile("is ignored|has no effect")
@@ -48,7 +59,8 @@ DEFAULT_FILES: Final = "/etc/consul.d"
 @command(flags=HTTP_FLAGS)
 def check(
     config_dir: tuple[str, ...] = flag(
-        f"Configuration of this host's Consul agent. Can be repeated. Default: {DEFAULT_FILES}.",
+        "Configuration of this host's Consul agent, not of svcmesh. Can be repeated. "
+        f"Default: {DEFAULT_FILES}.",
         "path",
         names=["config-dir", "config-file"],
     ),
@@ -79,7 +91,7 @@ def check(
         persisted = read_consul_dir(consul_dir)
     except StorageError as error:
         read_error = str(storage_failure(error))
-    servers = {} if agent is None else probe_servers(agent, debug, tls_files(config), agent_errors)
+    servers = {} if agent is None else probe_servers(agent, debug, config, agent_errors)
     notes = [warning for warning in report.warnings if _IGNORED.search(warning)]
     changes = [*report.problems, *(warning for warning in report.warnings if warning not in notes)]
     to_do = [
@@ -96,7 +108,6 @@ def check(
         to_do += sidecar_losses(config, services, {}, chains)
         if agent is not None:
             agent_errors += unchecked_upstreams(services.values(), chains)
-        changes += differences(config)
     notes += _overridden(services)
     if agent is not None:
         notes += [*_mesh(agent, agent_errors), *_auth_methods(agent, agent_errors)]
@@ -110,7 +121,8 @@ def check(
         _print_section(
             "May fail in svcmesh's systemd sandbox", sandbox_risks(config, persisted.checks)
         )
-        _print_section("Security settings to carry over", security_advice(config))
+        leader = _leader_settings(config, servers, http)
+        _print_section("Security settings to carry over", security_advice(config, leader))
     _print_section("Prevents a rollback", RaftDir(consul_dir).rollback_warnings())
     _print_section("Corrupt files", persisted.skipped)
     _print_section("Has no effect in svcmesh", notes)
@@ -119,13 +131,42 @@ def check(
         "Will be migrated",
         [*_migrated_settings(config, files.given), _registered(persisted, read_error)],
     )
-    echo("Keep the other settings, but replace Consul's data_dir with:")
-    has_default_domain = {"domain", "alt_domain"}.isdisjoint(files.given) and (
-        debug.get("DNSDomain", "consul.") == "consul." and not debug.get("DNSAltDomain")
+    _print_own_settings(
+        agent,
+        consul_block(consul_dir, [*servers] or ["ADDRESS:8500"]),
+        has_default_domain=uses_default_domain(files.given, debug),
+        is_consul_server=config is not None and config.server,
     )
-    settings = own_settings(consul_dir, [*servers], has_default_domain=has_default_domain)
-    echo("".join(f"\n  {line}" for line in settings.split("\n")))
     return 1 if to_do or report.problems else 0
+
+
+def _leader_settings(
+    config: AgentConfig, servers: Mapping[str, str], http: Mapping[str, object]
+) -> Settings | None:
+    reachable = [address for address, reason in servers.items() if not reason]
+    try:
+        return leader_settings(config, reachable, http) if reachable else None
+    except SvcmeshError:
+        return None  # The advice then says what to compare.
+
+
+def _print_own_settings(
+    agent: Client | None, block: Iterable[str], *, has_default_domain: bool, is_consul_server: bool
+) -> None:
+    members = [] if agent is None else read_list(agent, "/v1/agent/members", [])
+    is_server = is_consul_server and count_svcmesh_servers(members) < SAFE_SERVERS
+    settings = own_settings(
+        has_default_domain=has_default_domain, is_server=is_server, bootstrap_expect=0
+    )
+    _print_section(
+        "With systemd, `svcmesh migrate host` writes the configuration. To write it yourself, copy "
+        "Consul's files, and add",
+        [*settings_hcl(settings), *block],
+    )
+    if is_consul_server:
+        echo(f"This host stays a server only if svcmesh has fewer than {SAFE_SERVERS} others.")
+    else:
+        echo("On each of the first N svcmesh servers, set server = true and bootstrap_expect = N.")
 
 
 def _expired(config: AgentConfig) -> list[str]:

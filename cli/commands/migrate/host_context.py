@@ -370,14 +370,20 @@ def context_from_flags(files: Sequence[str], http: Mapping[str, object]) -> Host
         CommandError: The configuration is invalid, or lacks `data_dir` or `consul.data_dir`.
     """
     try:
-        config = load_config({}, files or DEFAULT_FILES)
+        config = load_config({}, files)
     except ConfigError as error:
         raise CommandError(f"The svcmesh configuration is invalid: {error}") from None
     if config.consul.data_dir is None or config.data_dir is None:
         raise CommandError(
             "The svcmesh configuration does not refer to a Consul agent: set consul.data_dir to "
-            "the Consul agent's data_dir, and set consul.servers"
+            "the Consul agent's data_dir, and set consul.servers. For this command, -config-dir "
+            "names svcmesh's directory, not Consul's"
         )
+    return context_of(config, http)
+
+
+def context_of(config: AgentConfig, http: Mapping[str, object]) -> HostContext:
+    """Return the context for `config`, which has `data_dir` and `consul.data_dir`."""
     access = access_from_flags(
         {**http, "http_addr": http.get("http_addr") or agent_address(config)}
     )

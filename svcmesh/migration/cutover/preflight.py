@@ -92,9 +92,8 @@ def missing_servers(
         yield f"{_listed(unknown)} not in consul.servers, or not responding: add the address"
     if idle := [node for node in servers if node not in waiting]:
         yield (
-            f"Nothing is ready to stop the Consul server on {', '.join(sorted(idle))}: start the "
-            "svcmesh agent there and run `svcmesh migrate host`, which waits for "
-            "`svcmesh migrate store`"
+            f"Nothing is ready to stop the Consul server on {', '.join(sorted(idle))}: run "
+            "`svcmesh migrate host` there, which waits for `svcmesh migrate store`"
         )
 
 
@@ -108,7 +107,8 @@ def missing_store(members: Sequence[Member]) -> str | None:
     servers = [*filter(None, map(known_server, members))]
     if not servers:
         return (
-            "svcmesh has no server: set server and bootstrap_expect on some of the migrated hosts"
+            "svcmesh has no server: migrate a host with -bootstrap-expect, or set server and "
+            "bootstrap_expect on some of the migrated hosts"
         )
     waits_for = bootstrap_problem(servers)
     return waits_for and f"svcmesh servers: {waits_for}"

@@ -2,23 +2,39 @@
 
 import json
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
 from svcmesh.config import AgentConfig
+from svcmesh.config.files import decode_hcl
 from svcmesh.config.net_settings import http_listeners
-from svcmesh.migration.host.protections import ON_ALL_AGENTS, ON_SERVERS, Protection, protections
+from svcmesh.config.sources import read_leniently
+from svcmesh.config.values import Value
+from svcmesh.migration.host.command_line import settings_hcl
+from svcmesh.migration.host.compatibility import consul_primary
+from svcmesh.migration.host.protections import (
+    ON_ALL_AGENTS,
+    ON_SERVERS,
+    Protection,
+    Settings,
+    consul_protections,
+    protections,
+)
 from svcmesh.net.http.listeners import TcpAddress
 from svcmesh.net.tls.certificate import Certificate
 
 OWN_DATA_DIR: Final = "/var/lib/svcmesh"
+SAFE_SERVERS: Final = 3
+"""The fewest servers that keep quorum when one fails."""
 OPEN_HTTP: Final = (
     'Set addresses { http = "0.0.0.0" }, or https with certificates, on all Consul servers, '
     "and restart them one at a time"
 )
 
+_HIDDEN_OPTIONS: Final = ' # Replace each "hidden": Consul does not reveal options such as tag_key.'
 _FLAG_SETTINGS: Final[Mapping[str, tuple[str, object]]] = {
     "datacenter": ("Datacenter", "dc1"),
     "domain": ("DNSDomain", "consul."),
@@ -48,24 +64,24 @@ def from_command_line(
     and are in no configuration file. `debug` is the agent's `DebugConfig`, and `given` lists the
     settings in its files.
     """
+    settings = {}
     for path, (key, default) in (*_FLAG_SETTINGS.items(), ("node_name", ("NodeName", host_name))):
         value = debug.get(key)
         if path in given or value is None or value == default:
             continue
         if path == "enable_local_script_checks" and debug.get("EnableRemoteScriptChecks"):
             continue  # Implied by enable_script_checks.
-        group, _, name = path.rpartition(".")
         if path == "client_addr" and isinstance(value, list):
             value = " ".join(map(str, value))
-        line = f"{name} = {json.dumps(value)}"
-        if path == "retry_join" and "=hidden" in line:
-            line += ' # Replace each "hidden": Consul does not reveal options such as tag_key.'
-        yield f"{group} {{ {line} }}" if group else line
+        settings[path] = value
+    for line in settings_hcl(settings):
+        is_hidden = line.startswith("retry_join") and "=hidden" in line
+        yield line + _HIDDEN_OPTIONS if is_hidden else line
 
 
 def advice(config: AgentConfig) -> Iterator[str]:
     """Yield the steps to take before migrating, given the Consul agent's configuration."""
-    if config.tls.requests_certificate and not config.tls.internal_rpc.cert_file:
+    if lacks_certificate(config):
         yield _certificate_advice(config)
     if not config.server:
         return
@@ -81,6 +97,11 @@ def advice(config: AgentConfig) -> Iterator[str]:
         )
 
 
+def lacks_certificate(config: AgentConfig) -> bool:
+    """Return whether the agent relies on `auto_encrypt`, which works only after the cutover."""
+    return config.tls.requests_certificate and not config.tls.internal_rpc.cert_file
+
+
 def _certificate_advice(config: AgentConfig) -> str:
     files = f"{config.datacenter}-client-consul-0"
     return (
@@ -93,19 +114,12 @@ def _certificate_advice(config: AgentConfig) -> str:
     )
 
 
-def differences(config: AgentConfig) -> Iterator[str]:
-    """Yield the Consul settings that svcmesh accepts but that must change for a migration."""
-    if config.acl.tokens.master:
-        yield "acl.tokens.master: remove it, because the store cutover migrates that token"
-    if config.server and (config.bootstrap_expect or config.bootstrap):
-        yield "bootstrap_expect: set it to 0, because this host migrates at the store cutover"
-
-
-def security_advice(config: AgentConfig) -> Iterator[str]:
+def security_advice(config: AgentConfig, leader: Settings | None) -> Iterator[str]:
     """Yield advice on security settings that the migration of this host could lose.
 
     `config` is the Consul agent's configuration. Consul enforces some settings only on its servers,
-    so copying each host's own configuration is not enough.
+    so copying each host's own configuration is not enough. `leader` is the `DebugConfig` of the
+    Consul leader, or None if it could not be read.
     """
     has = protections(config)
     if config.server and config.tls.issues_certificates:
@@ -125,6 +139,13 @@ def security_advice(config: AgentConfig) -> Iterator[str]:
             where = "every svcmesh agent" if protection in ON_ALL_AGENTS else "svcmesh's servers"
             yield f"{protection}: this Consul server has it, so set it on {where}"
         return
+    if leader is not None:
+        as_client = inherited_settings(config, leader)
+        for path, value in inherited_settings(replace(config, server=True), leader).items():
+            (line,) = settings_hcl({path: value})
+            where = "on this host" if path in as_client else "if this host becomes a server"
+            yield f"{line}: the Consul servers have it, so set it {where}"
+        return
     if config.tls.verifies_outgoing or config.tls.internal_rpc.cert_file:
         if not config.tls.internal_rpc.verify_incoming:
             yield (
@@ -138,6 +159,21 @@ def security_advice(config: AgentConfig) -> Iterator[str]:
             f"{Protection.ACL_DENY}: set it if the Consul servers have it. Each svcmesh agent "
             "applies its own default policy, and this one would allow everything"
         )
+
+
+def inherited_settings(config: AgentConfig, leader: Settings) -> dict[str, Value]:
+    """Return the settings that the Consul servers enforce, and that the svcmesh agent lacks.
+
+    `leader` is the `DebugConfig` of the Consul leader.
+    """
+    needed = consul_protections(leader).enabled & (ON_SERVERS if config.server else ON_ALL_AGENTS)
+    settings: dict[str, Value] = {}
+    for protection in sorted(needed - protections(config)):
+        source, _ = read_leniently(decode_hcl(protection, name=protection.name).content or {})
+        settings |= source.values
+    if (primary := consul_primary(leader)) and primary != config.followed_datacenter:
+        settings["primary_datacenter"] = primary
+    return settings
 
 
 def expired_certificates(certificates: Iterable[Certificate]) -> list[str]:
@@ -158,22 +194,40 @@ def _is_reachable_remotely(config: AgentConfig) -> bool:
     )
 
 
-def own_settings(consul_dir: Path, servers: Sequence[str], *, has_default_domain: bool) -> str:
-    """Return the HCL that a svcmesh agent needs in addition to Consul's configuration.
+def uses_default_domain(given: Collection[str], debug: Settings) -> bool:
+    """Return whether neither the files nor the flags of the Consul agent set a domain.
 
-    `servers` are the HTTP addresses of the Consul servers. With `has_default_domain`, Consul's
-    domain stays the primary one, so that PTR records do not change.
+    `given` lists the settings in its files, and `debug` is its `DebugConfig`.
     """
-    domains = ['domain = "consul."', 'alt_domain = "svcmesh."'] if has_default_domain else []
-    listed = ", ".join(f'"{server}"' for server in servers or ["ADDRESS:8500"])
-    return "\n".join(
-        [
-            f'data_dir = "{OWN_DATA_DIR}"',
-            "leave_on_terminate = false",
-            *domains,
-            "consul {",
-            f"  servers  = [{listed}]",
-            f"  data_dir = {json.dumps(str(consul_dir))}",
-            "}",
-        ]
+    return {"domain", "alt_domain"}.isdisjoint(given) and (
+        debug.get("DNSDomain", "consul.") == "consul." and not debug.get("DNSAltDomain")
     )
+
+
+def own_settings(
+    *, has_default_domain: bool, is_server: bool, bootstrap_expect: int
+) -> dict[str, Value]:
+    """Return the settings that override Consul's configuration for a svcmesh agent.
+
+    With `has_default_domain`, Consul's domain stays the primary one, so that PTR records do not
+    change.
+    """
+    domains = {"domain": "consul.", "alt_domain": "svcmesh."} if has_default_domain else {}
+    return {
+        "data_dir": OWN_DATA_DIR,
+        "leave_on_terminate": False,
+        **domains,
+        "server": is_server,
+        "bootstrap": False,
+        "bootstrap_expect": bootstrap_expect,
+    }
+
+
+def consul_block(consul_dir: Path, servers: Sequence[str]) -> list[str]:
+    """Return the HCL lines for coexistence mode, given the Consul servers' HTTP addresses."""
+    return [
+        "consul {",
+        f"  servers  = {json.dumps([*servers])}",
+        f"  data_dir = {json.dumps(str(consul_dir))}",
+        "}",
+    ]

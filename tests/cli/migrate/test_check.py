@@ -4,6 +4,7 @@ import pytest
 
 from svcmesh.migration.host.consul_dir import NODE_ID
 from tests.cli.conftest import Run, StubApi
+from tests.cli.migrate.helpers import member
 from tests.svcmesh.migration.host.recorded import SIDECAR, WORKER, write_consul_dir
 
 
@@ -206,3 +207,27 @@ def test_unreachable_server_is_named_with_the_local_agents_port(
     assert f"{address}: cannot reach this Consul server's HTTP API: {address} " in " ".join(
         out.split()
     )
+
+
+@pytest.mark.parametrize(("others", "role"), [(2, "true"), (3, "false")])
+def test_settings_for_a_consul_servers_host_make_it_wait_for_the_cutover(
+    run, api, files, others, role
+):
+    (files / "server.hcl").write_text("server = true bootstrap_expect = 3")
+    api.answer("/v1/agent/self", {})
+    api.answer("/v1/agent/members", [member("s", svcmesh="2.2.0", svcmesh_server="1")] * others)
+    out = run("migrate", "check", f"-config-dir={files}", f"-http-addr={api.address}").out
+    assert f"  server = {role}\n  bootstrap = false\n  bootstrap_expect = 0\n" in out
+
+
+def test_client_is_told_the_default_policy_of_the_consul_leader(run, api, files):
+    (files / "acl.hcl").write_text("acl { enabled = true }")
+    debug = {"HTTPPort": int(api.address.partition(":")[2])}
+    debug |= {"ACLsEnabled": True, "ACLDefaultPolicy": "deny"}
+    api.answer("/v1/agent/self", {"DebugConfig": debug})
+    api.answer("/v1/catalog/service/consul", [{"Node": "n1", "Address": "127.0.0.1"}])
+    api.answer("/v1/status/leader", '"127.0.0.1:8300"')
+    leader = {"Node": "n1", "ID": "1", "Address": "127.0.0.1:8300", "Leader": True, "Voter": True}
+    api.answer("/v1/operator/raft/configuration", {"Servers": [leader]})
+    out = run("migrate", "check", f"-config-dir={files}", f"-http-addr={api.address}").out
+    assert 'default_policy = "deny" }: the Consul servers have it, so set it on this host' in out

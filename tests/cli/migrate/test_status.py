@@ -139,3 +139,4 @@ def test_too_few_servers_warning_mentions_the_consul_servers(run: Run, api: Stub
     api.answer("/v1/event/fire/svcmesh-store", {"ID": "2"})
     output = run("migrate", "status").out
     assert "1 of 3 servers: its store stops if one fails, unless the Consul servers" in output
+    assert "1 of 3" not in output.partition("Missing:")[2], "it blocks nothing"

@@ -1,7 +1,8 @@
 import pytest
 
 from svcmesh.config import load_config
-from svcmesh.migration.host.preflight import advice, differences, from_command_line, security_advice
+from svcmesh.migration.host.preflight import advice, from_command_line, security_advice
+from tests.svcmesh.migration.host.running_consul import CONSUL_1_8
 
 BASE = 'data_dir = "/opt/consul" bind_addr = "10.0.0.1"'
 SERVER = f"{BASE} server = true"
@@ -26,14 +27,6 @@ def subjects(text: str) -> list[str]:
 )
 def test_advice_covers_http_address_and_acls_on_servers(text: str, about: list[str]) -> None:
     assert subjects(text) == about
-
-
-def test_settings_that_must_change_are_reported() -> None:
-    master = 'acl { enabled = true tokens { master = "a" } }'
-    config = load_config({"hcl": [f"{SERVER} {master} bootstrap_expect = 3"]}, [])
-    found = [one.split(":")[0] for one in differences(config)]
-    assert found == ["acl.tokens.master", "bootstrap_expect"]
-    assert [*differences(load_config({"hcl": [f"{BASE} {ACCESS}"]}, []))] == []
 
 
 def test_command_line_settings_are_converted_to_hcl() -> None:
@@ -72,4 +65,19 @@ def test_setting_implied_by_enable_script_checks_is_not_reported_as_a_flag() -> 
 )
 def test_security_advice_names_settings_to_carry_over(text: str, settings: list[str]) -> None:
     config = load_config({"hcl": [text]}, [])
-    assert [one.split(":")[0] for one in security_advice(config)] == settings
+    assert [one.split(":")[0] for one in security_advice(config, None)] == settings
+
+
+def test_security_advice_for_a_client_says_what_the_leader_has():
+    config = load_config({"hcl": [f'{BASE} {ACCESS} datacenter = "dc2"']}, [])
+    leader = CONSUL_1_8 | {"ServerMode": True, "Datacenter": "dc2", "ACLsEnabled": True}
+    assert [*security_advice(config, leader)] == []
+    leader |= {"ACLDefaultPolicy": "deny", "VerifyIncomingRPC": True, "PrimaryDatacenter": "dc1"}
+    found = dict(
+        one.split(": the Consul servers have it, ") for one in security_advice(config, leader)
+    )
+    assert found == {
+        'acl { default_policy = "deny" }': "so set it on this host",
+        "verify_incoming_rpc = true": "so set it if this host becomes a server",
+        'primary_datacenter = "dc1"': "so set it on this host",
+    }
