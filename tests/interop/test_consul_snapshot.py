@@ -45,6 +45,8 @@ def follow_commands(terminal: Terminal, server: Host, *, has_acls: bool) -> None
         command = step.command
         if command.startswith(alternative):
             continue
+        if command.startswith("echo"):  # The text before the command says to do this.
+            terminal.run(f"export CONSUL_HTTP_TOKEN={CONSUL_TOKEN}")
         for documented, actual in names.items():
             command = command.replace(documented, actual)
         output = terminal.follow(Step(command, SECRET.sub("SecretID: ...", step.output)))
