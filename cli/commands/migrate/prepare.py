@@ -97,7 +97,10 @@ def _arguments(unit: SystemdUnit) -> Sequence[str]:
             return psutil.Process(pid).cmdline()
     except psutil.Error as error:
         raise SvcmeshError(f"cannot read Consul's command line: {error}") from None
-    raise SvcmeshError("Consul's systemd unit is not running. Start it, or pass -unit=NAME")
+    raise SvcmeshError(
+        "Consul's systemd unit is not running. If it has another name, pass -unit=NAME. If Consul "
+        "is stopped, run `svcmesh migrate check` and write the configuration yourself"
+    )
 
 
 class Preparation:
