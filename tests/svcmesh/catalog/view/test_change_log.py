@@ -111,7 +111,7 @@ def test_check_is_reported_only_when_its_status_changes() -> None:
         of_check(CRITICAL, replace(CRITICAL, output="timeout")),
         of_check(CRITICAL, None),
     )
-    assert reported(log) == ["health n1 web passing critical refused"]
+    assert reported(log) == ["health n1 web passing critical refused", "health n1 web critical"]
 
 
 def test_check_that_has_not_run_is_not_reported() -> None:
