@@ -2,16 +2,20 @@
 
 import asyncio
 import secrets
+import time
 from functools import partial
 from typing import Final
 
+from svcmesh.acl.authorizer import EVERYTHING
+from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
 from svcmesh.api.common.permissions import CATALOG
 from svcmesh.api.common.readiness import wait_for_catalog_sync
 from svcmesh.api.components import AgentComponents, Call
 from svcmesh.catalog.records import Locality
-from svcmesh.diagnostics.hosts import Host, HostStatus, HostTable, status_of
+from svcmesh.diagnostics.detectors.services import flapping_checks
+from svcmesh.diagnostics.hosts import Host, HostStatus, HostTable, Remarks, remarks_of, status_of
 from svcmesh.diagnostics.recent import Recent
 from svcmesh.lib.loop.time_slicing import run_sliced
 from svcmesh.net.http.lists import Rows
@@ -20,6 +24,7 @@ from svcmesh.net.http.responses import json_response
 
 AGE_S_MAX: Final = 0.4
 """Requests within this time share one scan of the hosts, however many tabs are open."""
+_NO_REMARKS: Final = Remarks()
 
 
 def add_routes(endpoints: Endpoints) -> None:
@@ -44,6 +49,7 @@ class HostMap:
         components, acl_filter = call.components, result_filter_of(call)
         self._scan = self._scan or Recent(partial(self._refresh, components), fresh_s=AGE_S_MAX)
         table = await self._scan.get(AGE_S_MAX)
+        remarks = await _remarks(components, acl_filter)
         is_alone = components.readiness.is_alone
         scope = f"{self._run_id}{hash((call.request.visibility, is_alone)) % 2**64:x}"
         cursors = range(table.oldest_revision, table.revision + 1)
@@ -57,7 +63,8 @@ class HostMap:
         def render(host: Host) -> dict[str, object]:
             if host.is_removed:
                 return {"Name": host.name, "Removed": True}
-            return _host_json(host, status_of(host, acl_filter, verdict, is_alone=is_alone))
+            own = remarks.get(host.name, _NO_REMARKS)
+            return _host_json(host, status_of(host, acl_filter, verdict, own, is_alone=is_alone))
 
         head = {"Cursor": f"{scope}-{table.revision}", "Full": is_full}
         rows = Rows(
@@ -66,9 +73,16 @@ class HostMap:
         return await json_response(call, rows)
 
     async def _refresh(self, components: AgentComponents) -> HostTable:
+        remarks = await _remarks(components, ResultFilter(EVERYTHING))
         gossip, now = components.lan.pool.gossip, asyncio.get_running_loop().time()
-        await run_sliced(self._table.refresh(gossip, components.view, now=now))
+        await run_sliced(self._table.refresh(gossip, components.view, remarks, now=now))
         return self._table
+
+
+async def _remarks(components: AgentComponents, acl_filter: ResultFilter) -> dict[str, Remarks]:
+    problems = await components.findings.agent_problems(acl_filter)
+    flapping = flapping_checks(components.view, components.changes, now_utc=time.time())
+    return remarks_of(flapping, problems)
 
 
 def _revision_in(cursor: str, scope: str) -> int:

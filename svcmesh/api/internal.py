@@ -9,6 +9,7 @@ from typing import Final
 import orjson
 
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.api import verdicts
 from svcmesh.api.common import selectors
 from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.blocking import Read
@@ -57,6 +58,7 @@ def add_routes(endpoints: Endpoints) -> None:
     )
     endpoints.add_diagnostic_read("/v1/internal/ui/nodes", nodes, CATALOG)
     endpoints.add_diagnostic_read("/v1/internal/ui/node/", node, ONE_NODE, "node name")
+    verdicts.add_routes(endpoints)
     gateway = "/v1/internal/ui/gateway-services-nodes/"
     endpoints.add_read(gateway, gateway_services, SERVICE_READ, "gateway name")
 

@@ -89,7 +89,7 @@ def problem_json(problem: Problem, before: tuple[PrecedingChange, ...]) -> dict[
         "Text": problem.text,
         "IsPredicate": problem.is_predicate,
         "Since": optional_timestamp(problem.since_utc),
-        "Causes": [_cause_json(cause) for cause in problem.causes],
+        "Causes": [cause_json(cause) for cause in problem.causes],
         "CauseCount": problem.cause_count,
         "Services": list(problem.services),
         "Clients": problem.clients,
@@ -107,7 +107,7 @@ def problem_json(problem: Problem, before: tuple[PrecedingChange, ...]) -> dict[
     }
 
 
-def _cause_json(cause: Cause) -> dict[str, object]:
+def cause_json(cause: Cause) -> dict[str, object]:
     return {
         "Text": cause.text,
         "Node": cause.node,

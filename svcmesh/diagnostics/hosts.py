@@ -4,7 +4,7 @@ A host is a gossip member, a catalog node, or usually both. `HostTable` numbers 
 hosts, so that a client that polls thousands of them receives only the few that changed.
 """
 
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from enum import StrEnum
 from itertools import takewhile
 from math import inf
@@ -18,11 +18,13 @@ from gossip.serf.restart_grace import AWAY_TAG
 from gossip.types import MemberName
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.catalog.records import NODE_MAINTENANCE, HealthStatus, NodeRecord
+from svcmesh.catalog.view.flapping import Flaps
 from svcmesh.catalog.view.maintenance import is_planned
 from svcmesh.catalog.view.rows import CheckRow, NodeRow
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.lan.tags import is_server
 from svcmesh.diagnostics.detectors.services import explain_missing_output, is_serf_check
+from svcmesh.diagnostics.problems import Problem, Severity
 from svcmesh.services.checks.output_summary import summarize_output
 
 FULL_SCAN_S: Final = 10.0
@@ -30,6 +32,7 @@ STEP: Final = 100
 """Number of hosts to compare before yielding to the event loop."""
 REMOVED_MAX: Final = 1000
 """The most removed hosts that are remembered. A client that missed more gets the whole list."""
+ALONE_REASON: Final = "this agent cannot reach any other agent"
 
 
 class HostState(StrEnum):
@@ -43,13 +46,25 @@ class HostState(StrEnum):
     SUSPECTED = "suspected"
     FAILING = "failing"
     """Alive, with a critical check."""
+    FLAPPING = "flapping"
+    """Its agent, or a check of the whole node, fails and recovers repeatedly."""
     WARNING = "warning"
+    """A check has a warning, or the agent has a problem such as a full disk."""
     ALIVE = "alive"
 
 
 class HostStatus(NamedTuple):
     state: HostState
     reason: str = ""
+
+
+class Remarks(NamedTuple):
+    """What is wrong with a host that neither gossip nor the status of its checks shows."""
+
+    flapping: str = ""
+    """Describes what is flapping, if anything."""
+    problem: str = ""
+    """The text of its agent's worst problem, if any."""
 
 
 class Host(Struct, frozen=True, gc=False):
@@ -65,6 +80,7 @@ class Host(Struct, frozen=True, gc=False):
     catalog_index: int = 0
     """The index of the last change to the node, its services or its checks."""
     is_suspect: bool = False
+    remarks: Remarks | None = None
 
     @property
     def is_removed(self) -> bool:
@@ -87,6 +103,7 @@ class HostTable:
         self._removed: dict[str, Host] = {}
         self._catalog_index = self._accusation_count = 0
         self._full_scan_at = -inf
+        self._remarks: Mapping[str, Remarks] = {}
 
     def hosts(self) -> list[Host]:
         """Return the hosts that have not been removed."""
@@ -100,7 +117,9 @@ class HostTable:
             for host in takewhile(lambda one: one.revision > revision, reversed(table.values()))
         ]
 
-    def refresh(self, gossip: Gossip, view: CatalogView, *, now: float) -> Generator[None]:
+    def refresh(
+        self, gossip: Gossip, view: CatalogView, remarks: Mapping[str, Remarks], *, now: float
+    ) -> Generator[None]:
         """Bring the table up to date, in time slices. Only one refresh may run at a time.
 
         Changes of state and changes in the catalog are found at once. Gossip does not log other
@@ -109,7 +128,8 @@ class HostTable:
         index, self._catalog_index = self._catalog_index, view.index
         new_count = gossip.accusation_count - self._accusation_count
         self._accusation_count += new_count
-        names: list[str] = [*gossip.accused(new_count)]
+        names: list[str] = [*gossip.accused(new_count), *self._remarks, *remarks]
+        self._remarks = remarks
         if now >= self._full_scan_at:
             self._full_scan_at = now + FULL_SCAN_S
             names += [*self._hosts, *(member.name for member in gossip.members())]
@@ -137,8 +157,13 @@ class HostTable:
                 self._remove(name)
             return
         index = 0 if node is None else max(node.rows_index, node.checks_index)
-        state = member, index, gossip.is_suspect(name)
-        if known is None or (known.member, known.catalog_index, known.is_suspect) != state:
+        state = member, index, gossip.is_suspect(name), self._remarks.get(name)
+        if known is None or state != (
+            known.member,
+            known.catalog_index,
+            known.is_suspect,
+            known.remarks,
+        ):
             record = node.record if node else known.record if known else None
             self.revision += 1
             self._removed.pop(name, None)
@@ -153,13 +178,37 @@ class HostTable:
             self.oldest_revision = self._removed.pop(next(iter(self._removed))).revision
 
 
-def status_of(
-    host: Host, result_filter: ResultFilter, verdict: Callable[[str], str], *, is_alone: bool
-) -> HostStatus:
-    """Return a host's state and its reason, from the checks that the caller is allowed to read.
+def remarks_of(
+    flapping: Mapping[CheckRow, Flaps], problems: Sequence[Problem]
+) -> dict[str, Remarks]:
+    """Return the remarks by host name, from the flapping checks and the problems of agents."""
+    ranks = [*Severity]
+    worst_last = sorted(problems, key=lambda one: ranks.index(one.severity), reverse=True)
+    texts = {one.name: one.text for one in worst_last if one.name}
+    found = {name: Remarks(problem=text) for name, text in texts.items()}
+    for check, flaps in flapping.items():
+        if not check.record.service_id:
+            name = check.node.name
+            what = "its agent" if is_serf_check(check) else f"check “{check.record.name}”"
+            text = f"{what} fails and recovers repeatedly"
+            output = summarize_output(flaps.text)
+            found[name] = Remarks(f"{text}: {output}" if output else text, texts.get(name, ""))
+    return found
 
-    `verdict` returns why the named member is suspected or was declared failed. `is_alone` says
-    that this agent has lost all its peers, so that its verdicts on them mean nothing.
+
+def status_of(
+    host: Host,
+    result_filter: ResultFilter,
+    verdict: Callable[[str], str],
+    remarks: Remarks,
+    *,
+    is_alone: bool,
+) -> HostStatus:
+    """Return a host's state and its whole reason, as far as the caller is allowed to read them.
+
+    `verdict` returns why the named member is suspected or was declared failed. `remarks` are those
+    that the caller may see. `is_alone` says that this agent has lost all its peers, so that its
+    verdicts on them mean nothing.
     """
     member, node = host.member, host.node
     has_left = member is not None and member.status in (MemberStatus.LEAVING, MemberStatus.LEFT)
@@ -170,35 +219,50 @@ def status_of(
     has_failed = any(
         is_serf_check(check) and check.record.status == HealthStatus.CRITICAL for check in checks
     ) or (member is not None and member.status is MemberStatus.FAILED)
-    maintenance = next((check for check in checks if check.record.id == NODE_MAINTENANCE), None)
-    # Maintenance does not hide the loss of a server, which affects the quorum.
-    if maintenance is not None and not (has_failed and host.is_server):
-        return HostStatus(HostState.MAINTENANCE, maintenance.record.notes)
     if is_alone and (has_failed or host.is_suspect):
-        return HostStatus(HostState.UNKNOWN, "this agent cannot reach any other agent")
-    if has_failed:
-        return HostStatus(HostState.FAILED, verdict(host.name))
-    if member is not None and host.is_suspect:
+        status = HostStatus(HostState.UNKNOWN, ALONE_REASON)
+    elif has_failed:
+        status = HostStatus(HostState.FAILED, verdict(host.name))
+    elif member is not None and host.is_suspect:
         reason = "its agent is restarting" if AWAY_TAG in member.tags else verdict(host.name)
-        return HostStatus(HostState.SUSPECTED, reason)
-    if member is None and not checks:
+        status = HostStatus(HostState.SUSPECTED, reason)
+    elif member is None and not checks:
         readable = "" if result_filter.checks is None else " that your token can read"
-        return HostStatus(HostState.UNKNOWN, f"has no agent and no health check{readable}")
-    return _status_of_checks(checks)
+        status = HostStatus(HostState.UNKNOWN, f"has no agent and no health check{readable}")
+    else:
+        status = _status_of_live_host(checks, remarks)
+    maintenance = next((check for check in checks if check.record.id == NODE_MAINTENANCE), None)
+    if maintenance is None:
+        return status
+    notes = maintenance.record.notes
+    # Maintenance does not hide the loss of a server, which affects the quorum.
+    if has_failed and host.is_server:
+        return HostStatus(status.state, _joined(status.reason, f"it is in maintenance: {notes}"))
+    failure = f"it has failed: {status.reason}" if status.state is HostState.FAILED else ""
+    return HostStatus(HostState.MAINTENANCE, _joined(notes, failure))
 
 
-def _status_of_checks(checks: Sequence[CheckRow]) -> HostStatus:
-    """Return the state of a live host. Instances in maintenance mode do not affect it."""
-    for status, state in (
-        (HealthStatus.CRITICAL, HostState.FAILING),
-        (HealthStatus.WARNING, HostState.WARNING),
-    ):
-        found = [
-            one.record for one in checks if one.record.status == status and not is_planned(one)
-        ]
-        if found:
-            first, *others = found
-            output = summarize_output(first.output) or explain_missing_output(first)
-            more = f" (and {len(others)} more)" if others else ""
-            return HostStatus(state, f"{first.service_name or first.name}: {output}{more}")
-    return HostStatus(HostState.ALIVE)
+def _status_of_live_host(checks: Sequence[CheckRow], remarks: Remarks) -> HostStatus:
+    """Return the first state that applies, with the reasons for all of them."""
+    reasons = {
+        HostState.FAILING: _describe_checks(checks, HealthStatus.CRITICAL),
+        HostState.FLAPPING: remarks.flapping,
+        HostState.WARNING: _joined(_describe_checks(checks, HealthStatus.WARNING), remarks.problem),
+    }
+    state = next((state for state, reason in reasons.items() if reason), HostState.ALIVE)
+    return HostStatus(state, _joined(*reasons.values()))
+
+
+def _describe_checks(checks: Sequence[CheckRow], status: str) -> str:
+    """Describe the checks with a status. Those of instances in maintenance do not count."""
+    found = [one.record for one in checks if one.record.status == status and not is_planned(one)]
+    if not found:
+        return ""
+    first, *others = found
+    output = summarize_output(first.output) or explain_missing_output(first)
+    more = f" (and {len(others)} more)" if others else ""
+    return f"{first.service_name or first.name}: {output}{more}"
+
+
+def _joined(*reasons: str) -> str:
+    return "; ".join(filter(None, reasons))

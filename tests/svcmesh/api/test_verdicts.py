@@ -1,0 +1,65 @@
+"""What `/v1/internal/ui/verdicts` and `/v1/agent/downtime` tell a token that reads little."""
+
+import time
+
+import pytest
+from msgspec.structs import replace
+
+from svcmesh.catalog.records import CheckRecord
+from svcmesh.catalog.replica.changes import ExternalNode
+from svcmesh.catalog.view.change_log import Change, ChangeKind
+from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as, external
+from tests.svcmesh.api.client import serving
+
+VERDICTS, DOWNTIME = "/v1/internal/ui/verdicts", "/v1/agent/downtime"
+PATHS = [
+    VERDICTS,
+    *(f"{VERDICTS}?node={name}" for name in ("mine", "secret")),
+    *(f"{path}?service={name}" for path in (VERDICTS, DOWNTIME) for name in ("web", "db")),
+    "/v1/agent/changes?grouped",
+]
+
+
+def fail(agent, node, service):
+    """Register an instance that has been critical for a minute."""
+    external(agent, node, service)
+    check = CheckRecord(service, "c", "critical", "no", service_id=service, service_name=service)
+    agent.change(ExternalNode(node), check)
+    entry = Change(time.time() - 60, ChangeKind.HEALTH, node, "", service, service, service)
+    agent.changes.add(replace(entry, old="passing", new="critical"))
+
+
+async def responses(secret, failures):
+    agent = agent_with_acls(
+        Tokens({"web": "node:r:mine service:r:web", "all": "node:r:* service:r:*"})
+    )
+    agent.changes.began_utc = 0.0
+    async with serving(agent) as client:
+        external(agent, "mine", "web")
+        for node, service in failures:
+            fail(agent, node, service)
+        return [(await call_as(client, secret, "GET", path)).json for path in PATHS]
+
+
+@pytest.mark.parametrize("failure", [("mine", "db"), ("secret", "db"), ("secret", "web")])
+async def test_responses_do_not_depend_on_what_the_token_cannot_read(failure):
+    assert await responses("web", [failure]) == await responses("web", [])
+    assert await responses("all", [failure]) != await responses("all", [])
+
+
+async def test_token_reads_the_failures_of_its_own_service():
+    listed, _, _, one, _, chart, *_ = await responses("web", [("mine", "web")])
+    assert [service["Status"] for service in listed["Services"]] == ["outage"]
+    assert [instance["Status"] for instance in one["Instances"]] == ["critical"]
+    assert (chart["Seconds"] >= 60, chart["Minutes"][-1]) == (True, 1)
+
+
+async def test_healthy_service_is_hidden_if_the_token_for_dns_cannot_read_it():
+    listed, _, _, one, *_ = await responses("all", [])
+    assert {service["Status"] for service in listed["Services"]} == {"hidden"}
+    assert "ACL token for DNS" in one["Instances"][0]["Exclusion"]
+
+
+@pytest.mark.parametrize("path", [DOWNTIME, f"{VERDICTS}?service=web&node=n1"])
+async def test_request_needs_one_subject(client, path):
+    assert (await client.get(path)).status == 400
