@@ -99,7 +99,7 @@ def _of_all_services(call: Call, problems: Sequence[Problem]) -> Generator[None,
 
 
 def _service_json(name: str, rows: Sequence[ServiceRow], judge: ServiceVerdicts) -> Json:
-    """Render a service. Empty texts are omitted, because there may be thousands of services."""
+    """Render a service. Empty fields are omitted, because there may be thousands of services."""
     status = judge.status_of(name, rows)
     found: Json = {
         "Name": name,

@@ -59,7 +59,7 @@ class HostStatus(NamedTuple):
 
 
 class Remarks(NamedTuple):
-    """What is wrong with a host that neither gossip nor the status of its checks shows."""
+    """The faults of a host that neither gossip nor the status of its checks shows."""
 
     flapping: str = ""
     """Describes what is flapping, if anything."""

@@ -37,7 +37,7 @@ class InstanceStatus(NamedTuple):
 
 
 class InstanceVerdicts:
-    """Judges instances by their checks, the `flapping` ones among them, and the `problems`.
+    """Derives the state of instances from their checks, `flapping` checks and `problems`.
 
     `is_alone` says that this agent has lost all its peers.
     """
@@ -52,7 +52,7 @@ class InstanceVerdicts:
             for cause in problem.causes
             if cause.service_id and not cause.check
         }
-        """What is wrong with an instance although its checks pass, such as its port."""
+        """The problems of instances that no check shows, such as a mistaken port."""
 
     def status_of(self, row: ServiceRow) -> InstanceStatus:
         checks = [*row.node.node_checks, *row.checks]

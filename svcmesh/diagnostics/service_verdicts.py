@@ -40,7 +40,7 @@ class ServiceStatus(Struct, gc=False):
 
 
 class ServiceVerdicts:
-    """Judges each service by the worst of the `problems` that concern it.
+    """Gives each service the state of the worst of the `problems` that concern it.
 
     `obstacle_of` returns why DNS cannot return an instance whatever its health, or "".
     """

@@ -100,7 +100,7 @@ class Successions:
         return True
 
     def forget(self, until_utc: float, has_spells: Callable[[Place], object]) -> None:
-        """Drop the losses up to `until_utc`, and what concerns instances without spells."""
+        """Drop the losses up to `until_utc`, and the state of instances without spells."""
         self._losses = {
             service: losses
             for service, losses in self._losses.items()

@@ -34,7 +34,6 @@ def host(node, name):
     return found["State"], found.get("Reason", "")
 
 
-@pytest.mark.slow
 def test_maintenance_says_whose_it_is(cluster):
     (s1,) = cluster.start("s1")
     s1.register("web", 80, Connect=SIDECAR)
