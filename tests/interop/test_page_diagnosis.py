@@ -137,7 +137,7 @@ def test_flapping_instance_is_flapping_on_every_page(cluster: Cluster, page: Pag
     cluster.n1.http("/v1/agent/check/fail/service:mail", method="PUT")
     for place, state in (
         ("services", "Outage"),
-        ("services/mail", "passing → critical, flapping with 7 changes"),
+        ("services/mail", "changed 7 times, last to critical"),
         ("services/mail/instances/n1/mail", "Critical"),
         ("nodes/n1", "Critical"),
     ):

@@ -34,6 +34,6 @@ def test_service_and_instance_pages_name_the_suspicion(tmp_path):
 
         url = f"http://{server.address}:8500/ui/dc1/services/web"
         page = browser.open(url)
-        assert "2 of 3 instances in use" in page.wait_for(f"Gets no new traffic: {REASON}")
+        assert "2 of 3 instances in use" in page.wait_for(f"Not in DNS: {REASON}")
         page.go(f"{url}/instances/n3/web")
         page.wait_for(f"Excluded from DNS: {REASON}")

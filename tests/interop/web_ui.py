@@ -45,7 +45,7 @@ class Server(Svcmesh):
         name = f"s{number}"
         names = [f"server.dc{number}.consul"]
         make_certificate(folder, name, issuer="ca", names=names, days=(-1, 365))
-        tokens = {"master": ROOT, "agent": ROOT, "replication": ROOT}
+        tokens = {"master": ROOT, "agent": ROOT, "replication": ROOT, "dns": ROOT}
         acl = {"enabled": True, "default_policy": "deny", "enable_token_replication": True}
         settings = {
             "datacenter": f"dc{number}",

@@ -10,7 +10,14 @@ export const TEXT = { read: (value) => (value ?? "").replace(/[\r\n]+$/, ""), wr
 /** For text in which leading and trailing spaces are valid. */
 export const VERBATIM = { read: (value) => value ?? "", write: (text) => text };
 export const CHECKBOX = { read: Boolean, write: (isChecked) => isChecked };
-export const NUMBER = { read: (value) => value || "", write: Number };
+export const NUMBER = {
+  read: (value) => value || "",
+  write: Number,
+  check(value, title) {
+    if (!value || (Number.isSafeInteger(value) && value > 0)) return;
+    throw new Error(`${title}: expected a whole number of 0 or more.`);
+  },
+};
 
 /** A codec for a list in one input, separated by spaces or commas. `read` and `write` convert an item. */
 export const words = (read = (one) => one, write = (word) => word) => ({
@@ -37,6 +44,15 @@ export const DURATION = {
     throw new Error(`${title}: "${value}" is invalid. Expected a number and a unit, such as 30m, 2h or 1d.`);
   },
 };
+
+const UNIT_S = { ns: 1e-9, us: 1e-6, µs: 1e-6, ms: 1e-3, s: 1, m: 60, h: 3600 };
+
+/** Return the length in seconds of a valid duration, as `DURATION` writes it. */
+export const secondsOf = (duration) =>
+  [...duration.matchAll(/([\d.]+)([^\d.]+)/g)].reduce(
+    (sum, [, number, unit]) => sum + number * UNIT_S[unit],
+    0,
+  );
 
 /** Return whether `value` survives being shown in an input and written back. An input has one line. */
 export function roundTrips(codec, value) {

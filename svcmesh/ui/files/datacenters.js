@@ -4,7 +4,8 @@ import { get, overviewSource } from "./api.js";
 import { serversOf, sign } from "./chooser.js";
 import { h } from "./dom.js";
 import { byText, chooser, memoize } from "./list.js";
-import { at, count, heading, mark, noneReadable, tools } from "./parts.js";
+import { isTemporary } from "./live.js";
+import { at, count, heading, mark, noneReadable, serviceLink, tools } from "./parts.js";
 import { failover } from "./queries.js";
 import { show, to } from "./router.js";
 
@@ -18,7 +19,7 @@ export function sources() {
     datacenters: { at: "/v1/agent/datacenters" },
     services: { at: "/v1/catalog/services", params: { global: true }, or: null },
     versions: { load: fetchVersions, everyMs: REFRESH_MS },
-    overviews: { load: fetchOverviews, everyMs: REFRESH_MS },
+    verdicts: { load: fetchVerdicts },
     overview: { ...overviewSource({}), or: null },
     queries: { at: "/v1/query", wait: true, or: [] },
   };
@@ -27,55 +28,52 @@ export function sources() {
 const REFRESH_MS = 10000;
 const REMOTE_MS = 2000;
 
-/** Return `convert(response)` by datacenter. A datacenter that does not respond in time is omitted. */
-async function fetchFromAll({ at, params }, convert, signal) {
+/** Return `convert(response)` by datacenter. It is null for one that does not respond, and absent if it refuses. */
+async function fetchFromAll(at, convert, signal) {
   const found = new Map();
   const fetchFrom = async ({ Name: dc }) => {
     const limited = AbortSignal.any([signal, AbortSignal.timeout(REMOTE_MS)]);
-    const { value } = await get(at, { ...params, dc }, limited);
-    found.set(dc, convert(value));
+    try {
+      found.set(dc, convert((await get(at, { dc }, limited)).value));
+    } catch (error) {
+      if (isTemporary(error)) found.set(dc, null);
+    }
   };
   const { value: datacenters } = await get("/v1/agent/datacenters", {}, signal);
-  await Promise.allSettled(datacenters.filter((one) => !one.Lost).map(fetchFrom));
+  await Promise.all(datacenters.filter((one) => !one.Lost).map(fetchFrom));
   return found;
 }
 
 const versionsOf = (services) =>
   new Map(services.map((one) => [one.Name.toLowerCase(), one.Versions.join(", ")]));
 
-/** Return the lowercase names of the services that are in maintenance, and have no failure besides. */
-function plannedOf({ Problems: problems }) {
-  const affected = (...severities) =>
-    problems
-      .filter((one) => severities.includes(one.Severity))
-      .flatMap((one) => (one.Subject === "service" ? [one.Name] : one.Services))
-      .map((name) => name.toLowerCase());
-  const failing = new Set(affected("outage", "degraded", "flapping"));
-  return new Set(affected("maintenance", "withdrawn").filter((name) => !failing.has(name)));
-}
+const statusesOf = ({ Services: services, SeesAll: seesAll }) => ({
+  statuses: new Map(services.map((one) => [one.Name.toLowerCase(), one.Status])),
+  seesAll,
+});
 
-const fetchVersions = (signal) => fetchFromAll({ at: "/v1/catalog/details" }, versionsOf, signal);
-const fetchOverviews = (signal) =>
-  fetchFromAll(overviewSource({}), (one) => ({ planned: plannedOf(one), seesAll: one.SeesAll }), signal);
+const fetchVersions = (signal) => fetchFromAll("/v1/catalog/details", versionsOf, signal);
+const fetchVerdicts = (signal) => fetchFromAll("/v1/internal/ui/verdicts", statusesOf, signal);
 
 const SHOWN = 200;
+const PLANNED = ["maintenance", "withdrawn"];
 
 /** One row per service, with a cell per datacenter, whether the known cells differ, and a severity rank. */
-const rows = memoize((services, datacenters, versionsByDc, overviewsByDc) =>
+const rows = memoize((services, datacenters, versionsByDc, verdictsByDc, seesAllHere) =>
   services.map(({ Service: name, Datacenters: places }) => {
     const cells = datacenters.map(({ Name: dc, Lost: isLost }) => ({
       dc,
       isLost,
       counts: places.find((one) => one.Datacenter === dc),
       version: versionsByDc.get(dc)?.get(name),
-      isPlanned: overviewsByDc.get(dc)?.planned.has(name),
-      mayBeHidden: overviewsByDc.get(dc)?.seesAll === false,
+      status: verdictsByDc.get(dc)?.statuses.get(name),
+      mayBeHidden: !(verdictsByDc.get(dc)?.seesAll ?? seesAllHere),
       // Only the datacenter itself can confirm that it does not have the service.
       isAbsent: versionsByDc.get(dc)?.has(name) === false,
     }));
     const there = cells.filter((one) => one.counts && !one.isLost);
     const out = there.filter((one) => one.counts.Healthy < one.counts.Instances);
-    const failing = out.filter((one) => !one.isPlanned).map((one) => one.counts);
+    const failing = out.filter((one) => !PLANNED.includes(one.status)).map((one) => one.counts);
     const versions = new Set(cells.map((one) => one.version).filter(Boolean));
     return {
       name,
@@ -91,24 +89,20 @@ const ORDERS = {
 };
 const choose = chooser(ORDERS, (one) => one.name);
 
-function cell(name, { dc, isLost, isAbsent, isPlanned, mayBeHidden, counts, version }) {
+function cell(name, { dc, isLost, isAbsent, status, mayBeHidden, counts, version }) {
   if (!counts) return h("td.about", isAbsent ? `none${mayBeHidden ? " visible" : ""}` : "unknown");
   const { Instances: all, Healthy: healthy } = counts;
   const text = `${healthy} of ${all}`;
   if (isLost) return h("td.about", `last known: ${text}`);
-  const severity = isPlanned ? "maintenance" : healthy ? "degraded" : "outage";
+  const isMarked = status && status !== "healthy";
   return h(
     "td",
-    h(
-      "a",
-      { href: to(dc, "services", [name]) },
-      healthy < all ? [mark(severity), " ", h("strong", { class: severity }, text)] : text,
-    ),
+    serviceLink(dc, name, isMarked ? [mark(status), " ", h("strong", { class: status }, text)] : text),
     version ? h("span.about", ` ${version}`) : null,
   );
 }
 
-export function view(context, { datacenters, services, versions, overviews, overview, queries }) {
+export function view(context, { datacenters, services, versions, verdicts, overview, queries }) {
   const { about, dc, query, redraw } = context;
   const names = datacenters.map((one) => one.Name);
   const failing = queries.filter(failover);
@@ -123,13 +117,18 @@ export function view(context, { datacenters, services, versions, overviews, over
       ),
     ];
   }
-  const all = services ? rows(services, datacenters, versions, overviews) : [];
+  const all = services ? rows(services, datacenters, versions, verdicts, overview?.SeesAll) : [];
   const differing = all.filter((one) => one.isDifferent);
   const isAll = Boolean(query.all) || !differing.length;
   const found = choose(isAll ? all : differing, query);
   const declaredFailed = (name) => {
     const began = overview?.Problems.find((one) => one.Subject === "datacenter" && one.Name === name)?.Since;
     return began && [", declared failed at ", at(began)];
+  };
+  const condition = (one) => {
+    if (one.Lost) return [sign(one), " unreachable", declaredFailed(one.Name)];
+    if (versions.get(one.Name) === null) return [mark("unknown"), " not responding"];
+    return [sign(one), " ", [serversOf(one), one.RttMs && `${one.RttMs} ms away`].filter(Boolean).join(", ")];
   };
   const chip = (text, value) =>
     h(
@@ -149,16 +148,7 @@ export function view(context, { datacenters, services, versions, overviews, over
     h(
       "div.cluster",
       datacenters.map((one) =>
-        h(
-          "span",
-          { key: one.Name },
-          h("a", { href: to(one.Name, "now") }, one.Name),
-          " ",
-          sign(one),
-          one.Lost
-            ? [" unreachable", declaredFailed(one.Name)]
-            : ` ${[serversOf(one), one.RttMs ? `${one.RttMs} ms away` : ""].filter(Boolean).join(", ")}`,
-        ),
+        h("span", { key: one.Name }, h("a", { href: to(one.Name, "now") }, one.Name), " ", condition(one)),
       ),
     ),
     !services && h("p.note", "The services of the datacenters are not available."),

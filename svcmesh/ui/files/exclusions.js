@@ -36,10 +36,6 @@ export const policiesOf = ({ params }, service) => ({
   },
 });
 
-/** Return the verdict on an instance of the policy for its service's own name, if there is one. */
-export const verdictOf = (policies, node, id) =>
-  policies.find((one) => !one.Name.includes("."))?.verdicts.get(`${node}/${id}`);
-
 /** Describe the policies for an instance's own DNS names that leave it out. Empty if none does. */
 export function exclusionsOf(policies, node, id, tags) {
   const texts = policies.flatMap(({ Name: name, verdicts }) => {

@@ -5,7 +5,7 @@
 import { ApiError, get } from "./api.js";
 import { byText } from "./list.js";
 import { CHARS_PER_MS, pause, untilVisible } from "./live.js";
-import { healthOf } from "./verdicts.js";
+import { statusOfChecks } from "./verdicts.js";
 
 const POLL_MS = 800;
 /** The pause after an error, and between requests to a datacenter that always sends all of its nodes. */
@@ -59,7 +59,9 @@ const STATE_OF_HEALTH = { passing: "alive", critical: "failing" };
 
 /** Convert a catalog node with its checks to a host. */
 function fromCatalog({ Node: name, Address, Meta, Locality, Checks: checks, Services: services }) {
-  const [health, reason] = healthOf(checks.filter((one) => !one.CheckID.startsWith("_service_maintenance")));
+  const [health, reason] = statusOfChecks(
+    checks.filter((one) => !one.CheckID.startsWith("_service_maintenance")),
+  );
   const state = checks.length ? (STATE_OF_HEALTH[health] ?? health) : "unknown";
   const role = services.some((one) => one.Service === "consul") ? "server" : "";
   return { Name: name, State: state, Reason: reason, Role: role, Address, Meta, ...Locality };

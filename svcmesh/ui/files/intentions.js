@@ -2,8 +2,7 @@
 
 import { h } from "./dom.js";
 import { chooser, memoize } from "./list.js";
-import { count, emptyMessage, heading, noneReadable, since, tools } from "./parts.js";
-import { to } from "./router.js";
+import { count, emptyMessage, heading, noneReadable, serviceLink, since, tools } from "./parts.js";
 
 export const title = () => "Intentions";
 
@@ -30,8 +29,7 @@ const denialsOf = memoize((seen) =>
 
 export function view(context, { intentions, seen }) {
   const { dc, query } = context;
-  const link = (name) =>
-    name === "*" ? "any service" : name ? h("a", { href: to(dc, "services", [name]) }, name) : "unknown";
+  const link = (name) => (name ? serviceLink(dc, name, name === "*" ? "any service" : name) : "unknown");
   const pair = (source, destination) => [link(source), " → ", link(destination)];
   const matching = new Set(chooseIntentions(intentions, query));
   // An intention for any source or destination also applies to the service that the filter names.

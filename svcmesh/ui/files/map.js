@@ -5,7 +5,7 @@ import { grouping, groupingNames, groupsOf, zoneOf } from "./groups.js";
 import { knownHosts } from "./hosts.js";
 import { memoize } from "./list.js";
 import { neighbors } from "./neighbors.js";
-import { count, written } from "./parts.js";
+import { count, errorText, written } from "./parts.js";
 import { show, to } from "./router.js";
 import { HOST_STATES, describeState, moveFocus, stateOf, symbol, tile, tileAt } from "./tiles.js";
 
@@ -48,7 +48,8 @@ export function clusterMap(context, overview, matches = null) {
   const onkeydown = (event) => (event.key === "Escape" ? point(event) : moveFocus(event));
   const shown = pointed?.visit === context.visit && hosts?.find((one) => one.Name === pointed.name);
   if (!shown) pointed = null;
-  const groups = hosts ? boxes(dc, hosts, group, leader, matches) : [];
+  const isOld = context.isOld || Boolean(error);
+  const groups = hosts ? boxes(dc, hosts, group, leader, matches, isOld) : [];
   const size = sizeOf(hosts?.length ?? 0);
   return h(
     "section.cluster-map",
@@ -58,7 +59,7 @@ export function clusterMap(context, overview, matches = null) {
       { class: error && "old" },
       h(
         "div.title",
-        h("h2", dc, " ", hosts && h("span.about", count(hosts.length, "host"))),
+        h("h2", dc, " ", hosts && h("span.about", count(presentCount(hosts), "host"))),
         hosts?.length ? groupChooser(context, namesOf(hosts), group) : null,
       ),
       h(
@@ -77,11 +78,13 @@ export function clusterMap(context, overview, matches = null) {
       note(overview, hosts, error),
     ),
     neighbors(context, overview),
-    shown && tooltip(shown, shown.Name === leader),
+    shown && tooltip(shown, shown.Name === leader, isOld),
   );
 }
 
 const sizeOf = (hostCount) => SIZES.find(([, most]) => hostCount <= most)[0];
+/** A host that has left keeps its tile for a day, but is no longer counted. */
+const presentCount = (hosts) => hosts.reduce((sum, one) => sum + (one.State !== "left"), 0);
 const namesOf = memoize(groupingNames);
 
 /** Return the URL of the list of nodes with this filter. */
@@ -109,7 +112,7 @@ const isSame = (one, other) =>
   one.length === other.length && one.every((each, place) => each === other[place]);
 
 /** Return each group as `{element, states}`: its box, and its hosts by state. */
-const boxes = memoize((dc, hosts, group, leader, matches) => {
+const boxes = memoize((dc, hosts, group, leader, matches, isOld) => {
   const groups = groupsOf(hosts, group);
   const earlier = drawnBoxes;
   drawnBoxes = new Map();
@@ -119,6 +122,7 @@ const boxes = memoize((dc, hosts, group, leader, matches) => {
       group,
       leader,
       matches,
+      isOld,
       total: hosts.length,
       isFirst: place === 0,
       isOnly: groups.length === 1,
@@ -134,7 +138,9 @@ const boxes = memoize((dc, hosts, group, leader, matches) => {
   });
 });
 
-function box({ key, label, filter, hosts }, states, { dc, group, leader, matches, total, isFirst, isOnly }) {
+function box({ key, label, filter, hosts }, states, view) {
+  const { dc, group, leader, matches, isOld, total, isFirst, isOnly } = view;
+  const present = presentCount(hosts);
   // Servers come first, with their names, because a mark would be lost on a tiny tile.
   const isServer = (one) => one.Role === "server";
   const ordered = hosts.filter(isServer).concat(hosts.filter((one) => !isServer(one)));
@@ -145,10 +151,10 @@ function box({ key, label, filter, hosts }, states, { dc, group, leader, matches
       isLeader: host.Name === leader,
       isMatch: Boolean(matches?.has(host.Name)),
       isFirst: isFirst && place === 0,
+      isOld,
     });
-  const worst = ["failed", "suspected", "failing"].find((state) => states.has(state));
-  const isMostlyFailed =
-    2 * (states.get("failed")?.length ?? 0) > hosts.length - (states.get("left")?.length ?? 0);
+  const worst = ["failed", "suspected", "failing", "flapping"].find((state) => states.has(state));
+  const isMostlyFailed = 2 * (states.get("failed")?.length ?? 0) > present;
   return h(
     "div.group",
     {
@@ -170,10 +176,10 @@ function box({ key, label, filter, hosts }, states, { dc, group, leader, matches
                 "b",
                 { class: worst, title: HOST_STATES[worst] },
                 symbol(worst),
-                `${written(states.get(worst).length)}/${written(hosts.length)} `,
+                `${written(states.get(worst).length)}/${written(present)} `,
                 worst === "failing" ? "unhealthy" : worst,
               )
-            : h("span.about", count(hosts.length, "host")),
+            : h("span.about", count(present, "host")),
         ),
     h("div.members", ordered.map(render)),
   );
@@ -205,7 +211,7 @@ const legend = memoize((dc, groups, group) => {
 function note(overview, hosts, error) {
   if (error) {
     const what = hosts ? "These are the last known states" : "The hosts are unknown";
-    return h("p.about", { role: "status" }, `${what}: ${error.message}`);
+    return h("p.about", { role: "status" }, `${what}: ${errorText(error)}`);
   }
   if (!hosts) return h("p.waiting", "Loading the hosts …");
   return hosts.length
@@ -219,12 +225,12 @@ function positionOf(element) {
   return { x: box.left - around.left, y: box.bottom - around.top };
 }
 
-function tooltip(host, isLeader) {
+function tooltip(host, isLeader, isOld) {
   const facts = [isLeader ? "leader" : host.Role, zoneOf(host), host.Address, host.Version];
   return h(
     "div.tooltip",
     { role: "tooltip", css: { "--x": `${pointed.x}px`, "--y": `${pointed.y}px` } },
-    h("p", symbol(stateOf(host)), h("strong", host.Name), " ", describeState(host)),
+    h("p", symbol(stateOf(host)), h("strong", host.Name), " ", describeState(host, isOld)),
     host.Reason && h("p.reason", host.Reason),
     h("p.about", facts.filter(Boolean).join(" · ")),
   );

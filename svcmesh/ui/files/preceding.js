@@ -2,7 +2,7 @@
 
 import { edit, edits, WINDOW_MS } from "./changes.js";
 import { h } from "./dom.js";
-import { count, some } from "./parts.js";
+import { count, namedLinks } from "./parts.js";
 import { to } from "./router.js";
 import { span } from "./times.js";
 
@@ -34,8 +34,7 @@ export function addChanges(root) {
   return root;
 }
 
-const lead = (seconds) =>
-  seconds < 1 ? "<1 s" : span(seconds * 1000, seconds < 60 ? Math.round : Math.floor);
+const lead = (seconds) => (seconds < 1 ? "<1 s" : span(seconds * 1000));
 
 /** Return "4 s after its version changed" for a problem, or null if no such value changed. */
 export function firstChange({ Name: name, Before: [change] }) {
@@ -64,8 +63,7 @@ export function changeLines(context, { one, all, changes, changeCount }) {
 
 function describe(context, change, ownName) {
   const { Subject: subject, Name: name, What: what, From: from, To: value, Note: note, names } = change;
-  const link = (screen) => (one) => h("a", { href: to(context.dc, screen, [one]) }, one);
-  const named = (all, total, noun) => (total > NAMES_MAX ? count(total, noun) : some(all, link(`${noun}s`)));
+  const named = (all, total, noun) => namedLinks(context.dc, noun, all, total, NAMES_MAX);
   if (subject === "key" || subject === "intention") {
     const href = to(context.dc, "kv", [name, "edit"]);
     return [

@@ -1,8 +1,7 @@
 // Draws a service's routing policies: the stages in order, with the one in effect highlighted.
 
 import { h } from "./dom.js";
-import { RANKS, count, mark } from "./parts.js";
-import { to } from "./router.js";
+import { RANKS, count, mark, serviceLink } from "./parts.js";
 
 /** The state, title and explanation of each step. */
 const STEPS = {
@@ -16,7 +15,8 @@ const STEPS = {
 /** Replaces the step `none` if ACLs hide instances, because DNS may well return those. */
 const NONE_VISIBLE = ["unknown", "Unknown", "No instance that your token can read is healthy."];
 const OLD = ["unknown", "Unknown", "These are the last known stages."];
-export const FILTERED = "Instances that your token cannot read are not counted, so DNS may answer differently.";
+export const FILTERED =
+  "Instances that your token cannot read are not counted, so DNS may answer differently.";
 const KINDS = { targets: "Targets", failover: "Failover", nearest: "Nearest datacenter" };
 
 /** Return the `STEPS` entry of a policy. The agent evaluates policies with the user's token. */
@@ -44,7 +44,7 @@ function healthOf(target, isServing, isWithdrawn) {
 function target(dc, one, share, [status, ...notes]) {
   return h(
     "li",
-    h("a", { href: to(one.Datacenter || dc, "services", [one.Service]) }, one.Name),
+    serviceLink(one.Datacenter || dc, one.Service, one.Name),
     h("strong", share !== null && percent(share)),
     share !== null && h("span.share", { css: { "--share": percent(share) } }),
     h("span.about", mark(status), " ", notes.filter(Boolean).join(" · ")),

@@ -10,6 +10,12 @@ const AWAY_MS = 15000;
 /** Return what stays the same while a problem lasts, unlike its text. Several problems can share it. */
 export const identityOf = ({ Subject: subject, Name: name }) => `${subject}/${name}`.toLowerCase();
 
+/** What a problem loses once the agent no longer lists it, because only its former text is still true. */
+const WITHOUT_DETAILS = {
+  ...{ Causes: [], CauseCount: 0, Services: [], Advice: "", About: {}, Changes: 0 },
+  ...{ Clients: [], ClientCount: 0, Before: [], BeforeCount: 0 },
+};
+
 /** Create the state for one list. Its elements must set `css: height(key)`. */
 export function steady() {
   let last = { scope: "", at: 0, shown: [] };
@@ -24,7 +30,10 @@ export function steady() {
     const wanted = new Map(given.map((one) => [keyOf(one), { ...one, key: keyOf(one) }]));
     const kept = last.shown
       .filter((one) => wanted.has(one.key) || !alike.has(identityOf(one)))
-      .map((one) => wanted.get(one.key) ?? { ...one, isOver: true, overAt: one.overAt ?? now })
+      .map(
+        (one) =>
+          wanted.get(one.key) ?? { ...one, ...WITHOUT_DETAILS, isOver: true, overAt: one.overAt ?? now },
+      )
       .filter((one) => !one.isOver || held || now - one.overAt < OVER_MS);
     const isKnown = new Set(kept.map((one) => one.key));
     if (held) return [...kept, ...[...wanted.values()].filter((one) => !isKnown.has(one.key))];

@@ -8,6 +8,7 @@ export const HOST_STATES = {
   failed: "failed",
   suspected: "suspected",
   failing: "with a failing check",
+  flapping: "flapping",
   warning: "with a warning",
   maintenance: "in maintenance",
   unknown: "unknown",
@@ -18,11 +19,14 @@ export const HOST_STATES = {
 /** Return a host's state. One that only a later release knows is unknown. */
 export const stateOf = (host) => (Object.hasOwn(HOST_STATES, host.State) ? host.State : "unknown");
 
-/** Return a host's state as a phrase that can follow its name. */
-export function describeState(host) {
+/** Return the name of a host's state among those of `state` in parts.js. */
+export const statusOf = (host) => (stateOf(host) === "alive" ? "healthy" : stateOf(host));
+
+/** Return a host's state as a phrase that can follow its name. `isOld` if it may be out of date. */
+export function describeState(host, isOld = false) {
   const state = stateOf(host);
   const prefix = host.Role === "external" ? "external, " : "alive, ";
-  return `${["failing", "warning"].includes(state) ? prefix : ""}${HOST_STATES[state]}`;
+  return `${isOld ? "last known: " : ""}${["failing", "warning"].includes(state) ? prefix : ""}${HOST_STATES[state]}`;
 }
 
 /** Render a state's symbol outside the map. */
@@ -35,8 +39,8 @@ const rendered = new WeakMap();
  * Render a host as a link to its page. With `isNamed`, the name is shown beside the symbol. Only the tile
  * with `isFirst` is a tab stop, so that Tab does not pass through thousands of hosts.
  */
-export function tile(dc, host, { isNamed, isLeader, isMatch, isFirst }) {
-  const variant = isNamed + 2 * isLeader + 4 * isMatch + 8 * isFirst;
+export function tile(dc, host, { isNamed, isLeader, isMatch, isFirst, isOld }) {
+  const variant = isNamed + 2 * isLeader + 4 * isMatch + 8 * isFirst + 16 * isOld;
   const last = rendered.get(host);
   if (last?.variant === variant && last.dc === dc) return last.element;
   const role = isLeader ? "leader" : host.Role === "server" && "server";
@@ -45,7 +49,7 @@ export function tile(dc, host, { isNamed, isLeader, isMatch, isFirst }) {
     href: to(dc, "nodes", [host.Name]),
     tabindex: isFirst ? 0 : -1,
     class: [isNamed ? "named" : `tile ${stateOf(host)}`, isMatch && "match"].filter(Boolean).join(" "),
-    "aria-label": [host.Name, role, describeState(host), host.Reason].filter(Boolean).join(", "),
+    "aria-label": [host.Name, role, describeState(host, isOld), host.Reason].filter(Boolean).join(", "),
   };
   const badge = role && h("span.role", { class: role }, isLeader && "★ ", role);
   const element = h("a", props, isNamed ? [symbol(stateOf(host)), h("span", host.Name), badge] : []);

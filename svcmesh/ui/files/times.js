@@ -13,25 +13,28 @@ export function now() {
   return Date.now() + aheadMs;
 }
 
-const STEPS = [
-  [60, 1, "s"],
-  [3600, 60, "min"],
-  [86400, 3600, "h"],
-  [Infinity, 86400, "d"],
+/** Each unit's length in seconds, and its name. */
+const UNITS = [
+  [86400, "d"],
+  [3600, "h"],
+  [60, "min"],
+  [1, "s"],
 ];
 
-/** Format milliseconds as "4 min" or "2 h". */
-export function span(ms, round = Math.floor) {
+/** Format milliseconds, rounded down. Below 10 of a unit, the next one follows: "1 min 29 s", "12 h". */
+export function span(ms) {
   const seconds = Math.max(0, ms / 1000);
-  const [, unit, name] = STEPS.find(([end]) => seconds < end);
-  return `${round(seconds / unit)} ${name}`;
+  const [[unit, name] = UNITS.at(-1), [nextUnit, nextName] = []] = UNITS.filter(([one]) => one <= seconds);
+  const number = Math.floor(seconds / unit);
+  const rest = number < 10 && Math.floor((seconds % unit) / nextUnit);
+  return rest ? `${number} ${name} ${rest} ${nextName}` : `${number} ${name}`;
 }
 
 /** Format a timestamp string as "4 min ago" or "in 2 h". */
 export function ago(instant) {
   const ms = now() - Date.parse(instant);
   if (Math.abs(ms) < 5000) return "just now";
-  return ms > 0 ? `${span(ms)} ago` : `in ${span(-ms, Math.ceil)}`;
+  return ms > 0 ? `${span(ms)} ago` : `in ${span(-ms)}`;
 }
 
 /** Return a date formatter that is created on first use, because that takes up to 50 ms. */
