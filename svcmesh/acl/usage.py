@@ -3,7 +3,6 @@
 The record is only shown to operators (`usage_reports.py`), and no decision depends on it.
 """
 
-from collections.abc import Collection
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct
@@ -30,10 +29,11 @@ class TokenUsage:
     """The last use of each token, other than the agent's own."""
 
     def __init__(self, *, now_utc: float) -> None:
-        self.pending: set[tuple[str, str]] = set()
-        """The uses since the last `collect`: an accessor ID, and the calling agent's address or "".
+        self.pending_direct: set[str] = set()
+        self.pending_forwarded: set[str] = set()
+        """The accessor IDs that were used since the last `collect`.
 
-        The resolver adds to this itself, because a call or a clock would slow cached responses.
+        The resolver adds to these itself, because a call or a clock would slow cached responses.
         """
         self.since_utc = int(now_utc)
         """`direct` has every token that was used since this time."""
@@ -42,18 +42,14 @@ class TokenUsage:
         self.forwarded: LastSeen = {}
         """The uses in RPCs. They are not saved, because idle agents send RPCs too."""
 
-    def collect(self, configured: Collection[str], *, now_utc: float) -> None:
+    def collect(self, configured: frozenset[str], *, now_utc: float) -> None:
         """Record the pending uses as happening now, except those of the `configured` tokens."""
         minute_utc = int(now_utc // PRECISION_S * PRECISION_S)
-        for accessor, caller in sorted(self.pending):
-            table = self.forwarded if caller else self.direct
-            if accessor not in configured and table.get(accessor) != minute_utc:
-                table.pop(accessor, None)
-                table[accessor] = minute_utc
-        self.pending.clear()
-        _evict(self.forwarded)
-        for evicted_utc in _evict(self.direct):
+        _record(self.forwarded, self.pending_forwarded - configured, minute_utc)
+        for evicted_utc in _record(self.direct, self.pending_direct - configured, minute_utc):
             self.since_utc = max(self.since_utc, evicted_utc + PRECISION_S)
+        self.pending_direct.clear()
+        self.pending_forwarded.clear()
 
     def saved(self) -> SavedUsage:
         return SavedUsage(self.since_utc, self.direct)
@@ -63,6 +59,10 @@ class TokenUsage:
         self.since_utc, self.direct = saved.since_utc, saved.direct
 
 
-def _evict(table: LastSeen) -> list[int]:
-    """Shrink a table to its limit, and return the times of the evicted tokens."""
+def _record(table: LastSeen, accessors: set[str], at_utc: int) -> list[int]:
+    """Add uses to a table, and return the times of the tokens that no longer fit into it."""
+    for accessor in sorted(accessors):
+        if table.get(accessor) != at_utc:
+            table.pop(accessor, None)
+            table[accessor] = at_utc
     return [table.pop(next(iter(table))) for _ in range(len(table) - TOKENS_MAX)]

@@ -9,14 +9,14 @@ from svcmesh.errors import DecodeError
 
 
 def see(usage, accessor, at_utc, *, caller="", configured=()):
-    usage.pending.add((accessor, caller))
-    usage.collect(configured, now_utc=at_utc)
+    (usage.pending_forwarded if caller else usage.pending_direct).add(accessor)
+    usage.collect(frozenset(configured), now_utc=at_utc)
 
 
 def test_use_is_recorded_once_with_the_start_of_its_minute():
     usage = TokenUsage(now_utc=10.5)
     see(usage, "a", 119)
-    usage.collect((), now_utc=500)
+    usage.collect(frozenset(), now_utc=500)
     assert usage.saved() == SavedUsage(10, {"a": 60})
 
 
