@@ -23,7 +23,7 @@ _REASONS: Final = {
     "metrics_prefix": "metric names always start with consul",
     "disable_hostname": "metric names never contain the host name",
 }
-"""Why a key is ignored, by the pattern of its name."""
+"""The reason in a key's warning, by the pattern of the key's name."""
 _OTHER_REASON: Final = "the set of metrics is not configurable"
 _ENABLES_PROMETHEUS: Final = "prometheus_retention_time"
 """This key needs no warning, because the Prometheus format is always available."""
