@@ -141,6 +141,7 @@ def test_rolling_restart_and_upgrade_fail_no_lookup_on_any_host(
         assert not reasons, f"{name}: {reasons}; see the logs in {tmp_path}"
 
 
+@pytest.mark.long
 def test_default_client_keeps_its_names_and_its_lock_until_it_is_stopped(
     tmp_path: Path, cache: pytest.Cache
 ) -> None:
