@@ -1,4 +1,4 @@
-"""Which servers' recoveries keep a server out of Raft, and for how long."""
+"""The conditions that begin and end the fence after a recovery."""
 
 import asyncio
 from contextlib import asynccontextmanager
