@@ -152,3 +152,10 @@ def test_freeze_that_the_servers_do_not_confirm_is_ignored(start, migrate, monke
     server = start()
     assert migrate(["freeze", "moved"], ["3:moving", "4:svcmesh"]).status == 0
     assert not is_frozen(server)
+
+
+@pytest.mark.usefixtures("moved")
+def test_frozen_server_is_stopped_if_the_attempt_never_ends(start, migrate, monkeypatch):
+    monkeypatch.setattr(migrate_server, "FROZEN_S_MAX", 0)
+    start()
+    assert migrate(["freeze"], ["1:moving"]).status == 0

@@ -240,3 +240,9 @@ def test_host_that_keeps_its_role_keeps_its_certificate(web, name, settings):
     web.use_tls(f"{name}.dc1.consul")
     web.settings |= settings
     assert web.config().server is bool(settings)
+
+
+def test_client_certificate_suffices_for_a_server_without_verify_server_hostname(web):
+    web.use_tls("client.dc1.consul")
+    web.leader["VerifyServerHostname"] = False
+    assert web.config("-bootstrap-expect=1").tls.internal_rpc.verify_incoming

@@ -107,6 +107,11 @@ FAILED = MemberStatus.FAILED
             False,
             id="server rebuilt beside a forgotten Consul server",
         ),
+        pytest.param(
+            [[consul(), server("2:svcmesh"), server("4:returned")]],
+            False,
+            id="a live server still serves svcmesh's store",
+        ),
         pytest.param([[WITHOUT_BLOCK], [consul(), server("0:")]], False, id="rebuilt with a block"),
     ],
 )

@@ -70,14 +70,14 @@ def test_private_file_is_copied_only_if_a_setting_names_it(source, target):
         # The bootstrap token is in {source}/bootstrap.token
         key_file = "{source}/tls/agent key.pem"
         ca_path = "{source}/cas"
-        check {{ args = ["sh", "-c", "{source}/check.sh; ls {source}/admin"] }}
+        check {{ args = ["sh", "-c", "{source}/check.sh; ls", "{source}/admin"] }}
     """
     put(source / "consul.hcl", settings, 0o600)
     for name in "bootstrap.token", "tls/agent key.pem", "tls/ca-key.pem", "cas/a.pem", "check.sh":
         put(source / name, mode=0o600)
     for name in "admin", "closed":
         put(source / name / "token")
-        (source / name).chmod(0o700)
+        (source / name).chmod(0o744)
     copy = copied(source, target)
     assert names(target) == {"consul.hcl", "tls/agent key.pem", "cas/a.pem", "check.sh", "zz.hcl"}
     private = {str(path.relative_to(source)) for path in copy.private}
