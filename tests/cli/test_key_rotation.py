@@ -178,3 +178,19 @@ def test_wan_rotation_waits_until_the_server_knows_all_datacenters(run, api) -> 
     api.headers = {"X-Svcmesh-Incomplete": "true"}
     result = run("keyring", "-rotate", "-wan")
     assert (result.status, "cannot tell yet" in result.err, changes(api)) == (1, True, [])
+
+
+@pytest.mark.parametrize("is_wan", [False, True])
+def test_failed_members_are_those_of_the_rotated_pool(run, api, is_wan) -> None:
+    before = rings(OTHER, OLD) if is_wan else rings(OLD, OTHER)
+    api.answer(KEYRING, before)
+    api.answer(MEMBERS, [*ALIVE, FAILED])
+    assert ("force-leave -wan" in run("keyring", "-rotate", f"-wan={is_wan}").err) is is_wan
+    assert (f"{MEMBERS}?unlisted=&wan=1" in api.paths()) is is_wan
+    assert api.paths()[0] == f"{KEYRING}?partial="
+
+
+def test_lan_rotation_does_not_need_the_list_of_datacenters(run, api) -> None:
+    serve_keys(api, rings(OLD, OTHER), rings(BOTH, OTHER))
+    api.headers = {"X-Svcmesh-Incomplete": "true"}
+    assert run("keyring", "-rotate").status == 0

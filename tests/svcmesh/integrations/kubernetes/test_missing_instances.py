@@ -147,3 +147,12 @@ async def test_service_that_loses_its_endpoints_is_withdrawn_at_once(world):
     agent = await world.start()
     await world.apply(endpoint_slice("web", ports={}))
     assert agent.records() == []
+
+
+@in_world
+async def test_rename_keeps_the_pods_of_a_slice_that_is_updated_later(world):
+    await world.apply(*WEB, endpoint_slice("web", pod("10.1.0.2"), part="b"))
+    agent = await world.start()
+    for one in RENAMED:
+        await world.apply(one)
+        assert len(agent.records()) == 2
