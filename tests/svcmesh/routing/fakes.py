@@ -23,6 +23,9 @@ class NoOtherDatacenters:
     def lacks_local_servers(self) -> bool:
         return False
 
+    def is_known(self, _: RemoteName) -> bool:
+        return False
+
     def is_evicted(self, _: RemoteName) -> bool:
         return False
 
