@@ -26,6 +26,12 @@ class NoOtherDatacenters:
     def is_known(self, _: RemoteName) -> bool:
         return False
 
+    def is_watched(self, _: RemoteName) -> bool:
+        return False
+
+    def watched_state(self) -> None:
+        return None
+
     def is_evicted(self, _: RemoteName) -> bool:
         return False
 

@@ -6,7 +6,7 @@ import pytest
 
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.dns import remote_cache
-from svcmesh.routing.followers import CHECK_S
+from svcmesh.routing.followers import CHECK_ALL_S, CHECK_S
 from svcmesh.routing.router import UNRESTRICTED
 from tests.svcmesh.routing.world import World, in_world
 
@@ -34,7 +34,7 @@ async def follow(world: World) -> tuple[str, asyncio.Event]:
 async def test_reader_sleeps_until_its_result_may_have_changed(world: World, change, within_s):
     world.policy("*", NearestN=1)
     step, woken = await follow(world)
-    await asyncio.sleep(200.1)
+    await asyncio.sleep(201.1)
     assert (step, woken.is_set()) == ("failover", False)
     change(world)
     await asyncio.sleep(within_s)
@@ -69,6 +69,16 @@ async def test_reader_of_an_unwatched_name_is_woken_when_its_result_expires(
     _, woken = await follow(world)
     await woken.wait()
     assert asyncio.get_running_loop().time() == remote_cache.FRESH_S
+
+
+@in_world
+async def test_watched_result_is_rarely_compared_while_nothing_changes(world: World):
+    world.policy("*", NearestN=1)
+    await follow(world)
+    live_service, compared = world.names.live_service, []
+    world.names.live_service = lambda name: compared.append(name) or live_service(name)
+    await asyncio.sleep(2.5 * CHECK_ALL_S)
+    assert len(compared) == 3
 
 
 @in_world
