@@ -1,4 +1,4 @@
-"""The rules in examples/monitoring/alerts.yml, applied to a server's metrics about problems."""
+"""The rules in examples/monitoring/alerts.yml, applied to the agents' metrics about problems."""
 
 import json
 import shutil
@@ -15,6 +15,11 @@ FAILING_CHECK = {"Name": "disk", "TTL": "1h", "Status": "critical"}
 NODE_PROBLEMS = '{alertname="SvcmeshProblems",severity="warning",subject="node"}'
 SERVICE_PROBLEMS = '{alertname="SvcmeshProblems",severity="warning",subject="service"}'
 MEMBER_FAILED = '{alertname="SvcmeshMemberFailed",severity="warning"}'
+AGENT_DOWN = '{alertname="SvcmeshAgentDown",severity="warning"}'
+AGENT_PROBLEMS = '{alertname="SvcmeshProblems",severity="warning",subject="agent"}'
+ROUTING_PROBLEMS = '{alertname="SvcmeshProblems",severity="warning",subject="routing"}'
+SERVICE_OUTAGE = '{alertname="SvcmeshOutage",severity="critical",subject="service"}'
+STORE_OUTAGE = '{alertname="SvcmeshOutage",severity="critical",subject="store"}'
 
 pytestmark = [
     pytest.mark.slow,
@@ -22,17 +27,26 @@ pytestmark = [
 ]
 
 
-def assert_alerts(cluster, server, expected, *, every_minute=lambda: None):
-    """Scrape `server` for `MINUTES`, and check that exactly the `expected` alerts ever fire."""
+def scrape(agent):
+    """Return the series that the rules for problems use, with the labels that Prometheus adds."""
+    target = f'job="svcmesh-dc1",instance="{agent}"'
+    if not agent.is_running:
+        return {f"up{{{target}}}": "0"}
+    lines = agent.http("GET", "agent/metrics?format=prometheus").text.splitlines()
+    used = [one for one in lines if one.startswith(("consul_problems", "consul_serf_members"))]
+    samples = (one.replace("{", f"{{{target},", 1).rsplit(" ", 1) for one in used)
+    return {f"up{{{target}}}": "1"} | dict(samples)
+
+
+def assert_alerts(cluster, server, expected, *, clients=(), every_minute=lambda: None):
+    """Scrape the agents for `MINUTES`, and check that exactly the `expected` alerts ever fire."""
     scrapes = []
     for _ in cluster.during(60 * MINUTES, every_s=60):
-        lines = server.http("GET", "agent/metrics?format=prometheus").text.splitlines()
-        used = [one for one in lines if one.startswith(("consul_problems", "consul_serf_members"))]
-        scrapes.append({'up{job="svcmesh-dc1"}': "1"} | dict(one.rsplit(" ", 1) for one in used))
+        scrapes.append(dict(one for agent in (server, *clients) for one in scrape(agent).items()))
         every_minute()
     series = [
-        {"series": name, "values": " ".join(scrape.get(name, "stale") for scrape in scrapes)}
-        for name in dict.fromkeys(name for scrape in scrapes for name in scrape)
+        {"series": name, "values": " ".join(one.get(name, "stale") for one in scrapes)}
+        for name in dict.fromkeys(name for one in scrapes for name in one)
     ]
     ever_firing = 'count_over_time(ALERTS{alertstate="firing"}[1h])'
     fired = {
@@ -125,3 +139,32 @@ def test_host_in_maintenance_warns_only_that_it_has_failed(cluster, is_stopped):
     if is_stopped:
         c1.power_off()
     assert_alerts(cluster, s1, [MEMBER_FAILED] if is_stopped else [])
+
+
+def start_with_failover(cluster):
+    """Return a server and a client, on which `web` and `db` have failed. dc2 has only `web`."""
+    s1, c1, _, t1 = cluster.start("s1 c1 c2 t1")
+    t1.register("web", 82)
+    s1.put("routing/*", {"NearestN": 1})
+    for name in "web", "db":
+        c1.register(name, 80)
+        cluster.advance(2)
+        c1.put(f"agent/check/fail/service:{name}")
+    return s1, c1
+
+
+def test_only_the_server_reports_failed_services_and_a_client_asks_no_other_datacenter(cluster):
+    s1, c1 = start_with_failover(cluster)
+    assert_alerts(cluster, s1, [ROUTING_PROBLEMS, SERVICE_OUTAGE], clients=[c1])
+    metrics = c1.http("GET", "agent/metrics?format=prometheus").text
+    assert "consul_problems{" not in metrics
+    assert "fetched" in s1.http("GET", "agent/metrics?format=prometheus").text
+    assert "fetched" not in metrics
+    assert any("failover to web.service.dc2" in problem for problem in c1.doctor())
+
+
+def test_failed_service_pages_through_a_client_while_all_servers_are_down(cluster):
+    s1, c1 = start_with_failover(cluster)
+    s1.kill()
+    expected = [SERVICE_OUTAGE, STORE_OUTAGE, AGENT_DOWN, AGENT_PROBLEMS, MEMBER_FAILED]
+    assert_alerts(cluster, s1, expected, clients=[c1])

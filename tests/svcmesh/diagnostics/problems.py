@@ -5,6 +5,7 @@ import asyncio
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.acl.rules import parse_policy
+from svcmesh.diagnostics.detectors.routing import RoutingFacts
 from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.findings import Facts, Findings
 from svcmesh.diagnostics.outages import Outages
@@ -15,6 +16,10 @@ from tests.svcmesh.diagnostics.world import World
 
 async def no_names() -> tuple[()]:
     return ()
+
+
+async def no_routing() -> RoutingFacts:
+    return RoutingFacts()
 
 
 def no_outages() -> Outages:
@@ -33,6 +38,7 @@ def visible_problems(facts: Facts, policy: str | None = None) -> list[Problem]:
             gather,
             failing_clients=no_names,
             outages=no_outages(),
+            routing=no_routing,
         )
         authorizer = EVERYTHING if policy is None else Authorizer(parse_policy(policy).rules)
         return await findings.problems(ResultFilter(authorizer))

@@ -12,7 +12,7 @@ from svcmesh.diagnostics.failure_cause import FailureCause
 from svcmesh.diagnostics.findings import Facts, Findings
 from svcmesh.diagnostics.member_summary import MemberSummary
 from svcmesh.diagnostics.problems import Cause, Problem, Severity, Subject, format_problem
-from tests.svcmesh.diagnostics.problems import no_names, no_outages, visible_problems
+from tests.svcmesh.diagnostics.problems import no_names, no_outages, no_routing, visible_problems
 from tests.svcmesh.diagnostics.world import World
 
 SERVERS = [
@@ -59,6 +59,7 @@ def test_callers_share_cached_facts_unless_they_require_fresh_ones() -> None:
             gather,
             failing_clients=no_names,
             outages=no_outages(),
+            routing=no_routing,
         )
         await asyncio.gather(*(findings.all_problems() for _ in range(5)))
         await findings.all_problems()
