@@ -89,3 +89,15 @@ def test_inherited_policy_is_marked(agent: Svcmesh, page: Page) -> None:
     page.wait_for("Routing of shop.service.", "Inherited from the default policy")
     page.go(f"http://{ADDRESS}:8500/ui/dc1/services")
     assert "inherited" not in page.wait_for("shop", "canary.web 5%")
+
+
+def test_move_is_shown_for_a_service_and_among_the_problems(agent: Svcmesh, page: Page) -> None:
+    register(agent, "shop-1", "passing")
+    page.go(f"http://{ADDRESS}:8500/ui/dc1/services/shop")
+    for local_weight, title in (1, "Moved."), (0, "Not moved."):
+        targets = [{"Name": "*", "Weight": local_weight}, {"Name": "*.service.dc2"}]
+        agent.http("/v1/routing/*", method="PUT", body={"Targets": targets})
+        page.wait_for(title, "shop.service.dc2")
+    page.go(f"http://{ADDRESS}:8500/ui/dc1/now")
+    page.wait_for("The default routing policy", "moves 100% of the healthy services' traffic")
+    agent.http("/v1/routing/*", method="DELETE")

@@ -12,6 +12,11 @@ const STEPS = {
   unreachable: ["outage", "Unreachable", "Nothing is healthy, and a datacenter is unreachable."],
   none: ["outage", "No answer", "No target that receives traffic has a healthy instance."],
 };
+/** Replace those entries while the default policy moves the service's traffic. */
+const MOVE_STEPS = {
+  targets: ["withdrawn", "Moved", "The default policy moves traffic to its targets."],
+  failover: ["healthy", "Not moved", "The default policy's targets have no healthy instance."],
+};
 /** Replaces the step `none` if ACLs hide instances, because DNS may well return those. */
 const NONE_VISIBLE = ["unknown", "Unknown", "No instance that your token can read is healthy."];
 const OLD = ["unknown", "Unknown", "These are the last known stages."];
@@ -20,7 +25,8 @@ export const FILTERED =
 const KINDS = { targets: "Targets", failover: "Failover", nearest: "Nearest datacenter" };
 
 /** Return the `STEPS` entry of a policy. The agent evaluates policies with the user's token. */
-function stepOf({ Step: step, Withdrawn: isWithdrawn }, isFiltered) {
+function stepOf({ Step: step, Withdrawn: isWithdrawn, Move: isMove }, isFiltered) {
+  if (isMove && step in MOVE_STEPS) return MOVE_STEPS[step];
   const found = STEPS[step] ?? ["unknown", step, ""];
   if (isWithdrawn) return ["withdrawn", found[1], "The targets were withdrawn on request."];
   return isFiltered && step === "none" ? NONE_VISIBLE : found;
