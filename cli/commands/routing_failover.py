@@ -96,7 +96,7 @@ def has_flags(policy: RoutingRecord) -> bool:
 
 
 def is_local(policy: RoutingRecord, datacenter: str) -> bool:
-    """Return whether a policy of `datacenter` never uses another one."""
+    """Return whether a policy of `datacenter` never uses a different datacenter."""
     names = [*(one.name for one in policy.targets if one.weight), *policy.failover]
     return not policy.nearest_n and not _remote(names, datacenter)
 
