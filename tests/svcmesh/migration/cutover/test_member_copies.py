@@ -38,10 +38,10 @@ async def test_copy_is_critical_once_its_member_is_gone(status, node_id, service
     for record in NodeRecord("consul1", "10.0.0.1", "dc1", id=node_id), *services:
         catalog.put_external("consul1", record)
     await asyncio.sleep(2 * INTERVAL_S)
-    written = catalog.replica.external.versions()
+    written = [*catalog.replica.external.versions()]
     await asyncio.sleep(2 * INTERVAL_S)
     task.cancel()
 
     checks = catalog.view.node("consul1").checks.values()
     assert [row.record.status for row in checks] == [HealthStatus.CRITICAL] * is_critical
-    assert catalog.replica.external.versions() == written, "the check is written only once"
+    assert [*catalog.replica.external.versions()] == written, "the check is written only once"
