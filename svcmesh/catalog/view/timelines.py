@@ -85,8 +85,8 @@ class Timelines:
         exact = min(max(EXACT_IN_ALL // (self._place_count + 1), EXACT_MIN), EXACT_MAX)
         spells = self.of(place)
         if len(spells) >= 2 * exact and len(spells) % exact == 0:
-            older = self.of_check(place, spell.check_id)[:-exact]
-            merged = set(_merge_by_hour(older))
+            checks = (self.of_check(place, each) for each in {one.check_id for one in spells})
+            merged = {one for of_check in checks for one in _merge_by_hour(of_check[:-exact])}
             spells = tuple(one for one in spells if one not in merged)
         self.replace(place, (*spells, spell))
 
