@@ -20,7 +20,7 @@ KEPT = (
     *("PYTHONDONTWRITEBYTECODE", "PYTHONPYCACHEPREFIX"),
     # tests/README.md explains these.
     *("CONSUL_BINARY", "SVCMESH_FAULTS", "SVCMESH_LOG", "SVCMESH_REQUIRE_PROGRAMS", "SVCMESH_SEED"),
-    "SVCMESH_UPGRADE_FROM",
+    *("SVCMESH_HISTORY_SEEDS", "SVCMESH_UPGRADE_FROM"),
     # The Makefile and the tests pass these to the pytest processes that they start.
     *("INTEROP_SANDBOX", "MUTATION_*", "PLATFORM_TOOLS", "SANDBOX_*", f"{SAVED_PREFIX}*"),
 )

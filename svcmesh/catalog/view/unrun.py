@@ -1,5 +1,6 @@
 """Recognizes the checks that are critical only because they have no result yet. No I/O."""
 
+from collections.abc import Callable
 from typing import Final
 
 from svcmesh.catalog.records import CheckRecord, HealthStatus, is_maintenance
@@ -15,13 +16,20 @@ def has_not_run(check: CheckRecord) -> bool:
     return is_mirror or not (check.output or is_maintenance(check.id))
 
 
-def was_reset(check: CheckRecord, node: NodeRow | None) -> bool:
-    """Return whether a check that was passing has lost its result, as when its agent restarts."""
-    if node is None or not (node.is_own and has_not_run(check)):
+def was_reset(check: CheckRecord, node: NodeRow | None, is_unrun: Callable[[str], bool]) -> bool:
+    """Return whether a check that was passing has lost its result, as when its agent restarts.
+
+    `is_unrun` says whether the node's check with an ID is already known to have no result.
+    """
+    is_critical = check.status == HealthStatus.CRITICAL
+    if node is None or not (node.is_own and is_critical and has_not_run(check)):
         return False
-    # An alias with an output may mirror a failure that gave no reason.
-    sources = [one.record for one in node.checks.values()] if check.output else [check]
-    return any(
-        one.status == HealthStatus.CRITICAL and one.type in _ALWAYS_EXPLAINED and not one.output
-        for one in sources
-    )
+    if not check.output:
+        return _lacks_result(check)
+    # An alias with an output may instead mirror a failure that gave no reason.
+    return any(is_unrun(id_) or _lacks_result(row.record) for id_, row in node.checks.items())
+
+
+def _lacks_result(check: CheckRecord) -> bool:
+    is_critical = check.status == HealthStatus.CRITICAL
+    return is_critical and check.type in _ALWAYS_EXPLAINED and not check.output

@@ -204,6 +204,9 @@ class Incidents:
             self.wait(self.choices.choice([2, 25]))
             host.node.start()
             self.wait(2)
+        if host.maintenance:
+            # After a restart in maintenance, a critical check is a start, whatever it was before.
+            host.report("pass", "12")
 
     def rename(self, host):
         host.node.settings["node_name"] = f"{host.node.name}-{next(self._numbers)}"

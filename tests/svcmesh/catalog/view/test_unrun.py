@@ -46,3 +46,9 @@ def test_check_that_its_agents_restart_has_reset_is_a_start(changes, is_failure)
     for _ in range(3):
         history.run(*map(put, changes), 5, put(TCP), put(ALIAS), 45)
     assert outcome(history) == (is_failure, is_failure)
+
+
+def test_alias_that_mirrors_a_new_check_without_a_result_is_a_start():
+    new = replace(PASSING, id="new", type="ttl", output="ok")
+    history = History(put(ALIAS), put(reset(new)), put(MIRROR), 1, put(new), put(ALIAS))
+    assert outcome(history) == (False, False)
