@@ -70,7 +70,8 @@ def kill(host):
 FLAP = "fail", "pass", "fail", "pass"
 HEALTHY = "healthy", "Healthy"
 FAILING, WARNING = ("with a failing check", "Unhealthy"), ("with a warning", "Warning")
-PLANNED = "in maintenance", "Maintenance", "Maintenance", "Maintenance", False
+# For a while after a lookup, a service in maintenance is "Withdrawn" instead of "Maintenance".
+PLANNED = "in maintenance", "Maintenance", "is in maintenance", "Maintenance", False
 STATES = {
     "healthy": ({}, [], Expected(*HEALTHY, "Healthy", "Passing", True)),
     "no DNS token": (

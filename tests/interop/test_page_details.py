@@ -72,8 +72,11 @@ def test_rows_with_the_same_key_survive_a_redraw(page):
 @pytest.mark.parametrize(
     ("advice", "html"),
     [
-        ("Wait. Or run `join`.", "Wait. Or run <code>join</code>."),
-        ("Join. (1) Stop. (2) Run `init`.", "Join.<br>(1) Stop.<br>(2) Run <code>init</code>."),
+        ("Wait. Or run `join`.", 'Wait. Or run <span class="unbroken"><code>join</code>.</span>'),
+        (
+            "Join. (1) Stop. (2) Run `init`.",
+            'Join.<br>(1) Stop.<br>(2) Run <span class="unbroken"><code>init</code>.</span>',
+        ),
     ],
 )
 def test_only_advice_with_numbered_steps_has_a_line_for_each(page, advice, html):
