@@ -100,7 +100,7 @@ def main() -> None:
                 page.prefer(is_dark=theme == "dark")
                 save(page, directory / f"page-{theme}.webp", 800)
             page.click("Nodes")
-            page.wait_for("Round trip")
+            page.wait_for("Address")
             save(page, directory / "map.webp", 540)
             remote[1].register(Name="payments", Port=8080)
             stage_routing(fleet)
