@@ -81,4 +81,5 @@ def test_doctor_lists_a_move_with_its_share_and_the_services_that_stay(cluster, 
             "solo stays: no instance is healthy in dc2",
         ]
     move(s1, 1, 0)
-    cluster.wait_until(lambda: not any("moves" in one for one in s1.doctor()))
+    cluster.advance(15)
+    assert "*" not in {one["Name"] for one in s1.get("agent/doctor")["Details"]}

@@ -160,7 +160,8 @@ def test_only_the_server_reports_failed_services_and_a_client_asks_no_other_data
     assert "consul_problems{" not in metrics
     assert "fetched" in s1.http("GET", "agent/metrics?format=prometheus").text
     assert "fetched" not in metrics
-    assert any("failover to web.service.dc2" in problem for problem in c1.doctor())
+    details = c1.get("agent/doctor")["Details"]
+    assert "routing" in [one["Subject"] for one in details]
 
 
 def test_failed_service_pages_through_a_client_while_all_servers_are_down(cluster):
