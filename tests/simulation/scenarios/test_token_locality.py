@@ -6,6 +6,7 @@ import pytest
 
 from svcmesh.net.rpc import RpcPool
 from svcmesh.net.rpc.token_context import TOKEN
+from tests.simulation.cli_runner import run_cli
 from tests.simulation.scenarios.acl_tokens import create_token, log_in, statuses
 
 pytestmark = pytest.mark.slow
@@ -121,3 +122,15 @@ def test_first_advice_for_a_deleted_agent_token_repairs_the_host_without_a_resta
     host.restart()
     cluster.advance(30)
     assert not advice()
+
+
+def test_doctor_gives_the_remedy_once_on_a_client_that_restarts_with_a_deleted_token(cluster):
+    s1, c1 = cluster.start("s1 c1", secure=True)
+    token = s1.http("GET", "acl/token/self", token=c1.settings["acl"]["tokens"]["agent"]).json
+    s1.delete(f"acl/token/{token['AccessorID']}")
+    c1.restart()
+
+    cluster.wait_until(lambda: "its agent token does not exist" in str(c1.doctor()), within_s=90)
+    output = run_cli(c1, "doctor").output
+    assert "cannot obtain a certificate" in output
+    assert " ".join(output.split()).count("(1) Stop the agent.") == 1
