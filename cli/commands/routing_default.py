@@ -15,14 +15,13 @@ from svcmesh.routing.names import split_name
 from ..client import Client, Json
 from ..dns_names import known_datacenters
 from ..errors import ApiError, CommandError
+from ..member_status import status_of
 from ..tables import table
 from .routing_failover import datacenter_of, is_local
 
 FIRST_RELEASE: Final = "2.2"
 """The first release whose agents follow the targets of the default policy."""
 AGENTS_SHOWN: Final = 5
-ALIVE: Final = 1
-"""The `Status` of a live member."""
 
 
 def refuse_new_move(client: Client, body: Json) -> None:
@@ -136,5 +135,5 @@ def _effect(
 
 def _name_if_old(member: Json) -> str:
     version = member.get("Tags", {}).get("svcmesh", "")
-    is_old = member["Status"] == ALIVE and is_older(version, than=f"{FIRST_RELEASE}.0")
+    is_old = status_of(member) == "alive" and is_older(version, than=f"{FIRST_RELEASE}.0")
     return member["Name"] if is_old else ""
