@@ -1,8 +1,7 @@
 """Measure how much work an event loop does in one iteration.
 
 Work is counted in executed lines of Python, so the result does not depend on the machine's speed or
-load. Time spent inside C calls is not counted; `bench/queries/dns_under_load.py`
-measures real time.
+load. Time spent inside C calls is not counted.
 """
 
 import asyncio
