@@ -31,6 +31,8 @@ from bench.wan.readers import NETWORKS, Dns, Reader, Template, Xds, in_backgroun
 
 SERVICES_PER_HOST = 50
 SETTLE_S_MAX = 40.0
+QUIET_S = 10.0
+"""The pause before an idle measurement, in which the last requests of the failover finish."""
 FLOOD_S = 20.0
 FLOOD_RATE = 3000
 """Queries a second, which is more than an agent can fetch from another datacenter."""
@@ -129,6 +131,7 @@ async def measure_failover(cluster: Cluster, idle_s: float, folder: Path) -> Non
     ):
         await change("passing", "local")
         await change("critical", "remote")
+        await asyncio.sleep(QUIET_S)
         show("idle", await load_of({"client": client, "server": cluster.server}, idle_s))
         await change("passing", "local")
     show("outcomes", {label: reader.seen for label, reader in readers.items()})
@@ -158,7 +161,7 @@ async def measure_server(cluster: Cluster, idle_s: float, _folder: Path) -> None
     following = (readers[one.name].follow(one, cluster.names) for one in cluster.clients)
     async with in_background(*following):
         show("seconds until all are remote", await settle(cluster, readers, "remote"))
-        await asyncio.sleep(10)
+        await asyncio.sleep(QUIET_S)
         show("healthy", await load_of(server, idle_s))
         with silenced([cluster.remote.address]):
             show("first 15 seconds of an outage", await load_of(server, 15))
