@@ -45,6 +45,8 @@ from .process_control import SystemdUnit, uninterruptible
 SETTINGS_FILE: Final = "zz-migration.hcl"
 BLOCK_FILE: Final = "zz-consul.hcl"
 """Has only the `consul` block, so that deleting this file ends coexistence mode."""
+_PROCESS_FILES: Final = ("log_file", "pid_file")
+"""Settings that name a file of the Consul process, which the svcmesh agent cannot write."""
 
 
 def is_unprepared(directory: Path) -> bool:
@@ -116,7 +118,6 @@ class Preparation:
         """Read Consul's files, and query its agent and its leader. See `prepare`."""
         command_line = parse_command_line(arguments)
         self._source, self._target = command_line.config_dir, target
-        self._notes = command_line.notes
         given = examine_files([self._source], DEFAULT_DATA_DIR, ()).given
         before = self._load(
             settings_hcl({"data_dir": str(DEFAULT_DATA_DIR), **command_line.settings})
@@ -131,7 +132,10 @@ class Preparation:
 
         servers = _reachable_servers(agent, debug, before)
         self._block = consul_block(consul_dir, servers)
-        self._settings = dict(command_line.settings) | own_settings(
+        cleared = {name: "" for name in _PROCESS_FILES if getattr(before, name)}
+        self._notes = [f"Consul's flag {note}" for note in command_line.notes]
+        self._notes += [f"Consul's {name} is not carried over" for name in cleared]
+        self._settings = {**command_line.settings, **cleared} | own_settings(
             has_default_domain=uses_default_domain(given, debug),
             is_server=_becomes_server(agent, before, bootstrap_expect),
             bootstrap_expect=bootstrap_expect,
@@ -198,7 +202,7 @@ class Preparation:
         for path in self._copy.private:
             echo(f"Not copied, because it is private and no setting names it: {path}")
         for note in self._notes:
-            echo(f"Consul's flag {note}")
+            echo(note)
 
 
 def _overrides_added_files(name: str) -> bool:

@@ -19,8 +19,6 @@ from svcmesh.lib.redaction import MASK
 
 _OTHER_SOURCES: Final = ("config-file", "config-format", "hcl", "dev")
 """Flags that add settings, or change which files Consul reads."""
-_OWN_FILES: Final = ("log-file", "pid-file")
-"""Flags that name a file of the Consul process, which the svcmesh agent must not write."""
 
 
 class CommandLine(Struct, frozen=True):
@@ -49,11 +47,10 @@ def parse_command_line(arguments: Sequence[str]) -> CommandLine:
     directories = [*map(Path, flags.pop("config-dir", ()))]
     if len(directories) != 1 or not directories[0].is_absolute():
         raise ConfigError("Consul does not run with exactly one -config-dir that is absolute")
-    notes = [f"-{name} is not carried over" for name in _OWN_FILES if flags.pop(name, None)]
     source = read_flags(
         {name: values if _is_repeatable(name) else values[-1] for name, values in flags.items()}
     )
-    return CommandLine(directories[0], source.values, [*notes, *source.warnings])
+    return CommandLine(directories[0], source.values, source.warnings)
 
 
 def _split_flags(arguments: Sequence[str]) -> Iterator[tuple[str, str]]:

@@ -118,6 +118,17 @@ def test_consuls_own_domain_is_kept(web, setting):
     assert web.config().domain == "corp."
 
 
+@pytest.mark.parametrize("setting", ["file", "flag"])
+def test_agent_does_not_write_consuls_log_and_pid_files(web, setting):
+    if setting == "file":
+        web.settings |= {"log_file": "/var/log/consul/", "pid_file": "/run/consul/pid"}
+    else:
+        web.flags = ["-log-file=/var/log/consul/", "-pid-file=/run/consul/pid"]
+    assert "Consul's log_file is not carried over" in web.migrate().out
+    config = web.config()
+    assert (config.log_file, config.pid_file) == ("", None)
+
+
 @pytest.mark.parametrize(
     ("is_consul_server", "members", "flags", "role"),
     [
@@ -168,7 +179,7 @@ def test_dry_run_shows_the_files_without_secrets_and_writes_nothing(web, api):
     assert f"  {web.target}/consul.json\n" in result.out
     assert f'{prepare.SETTINGS_FILE}:\n  encrypt = "***"\n' in result.out
     assert f"no setting names it: {web.source}/root.token" in result.out
-    assert "-pid-file is not carried over" in result.out
+    assert "pid_file is not carried over" in result.out
     assert result.out.endswith("web-1 can be migrated. Nothing was changed\n")
     assert (KEY in result.out, "AGENT-SECRET" in result.out) == (False, False)
     assert [path.name for path in web.target.iterdir()] == ["examples"]

@@ -30,7 +30,7 @@ def parse(line):
 def test_flags_are_read_as_go_reads_them():
     parsed = parse(
         f"{AGENT} -ui --node a -node=b -disable-host-node-id -retry-join x -retry-join=y "
-        "-node-meta=rack:1 -node-meta zone:2 -pid-file /run/consul.pid"
+        "-node-meta=rack:1 -node-meta zone:2"
     )
     assert parsed.config_dir == Path("/etc/consul.d")
     assert parsed.settings == {
@@ -39,13 +39,13 @@ def test_flags_are_read_as_go_reads_them():
         "retry_join": ("x", "y"),
         "node_meta": {"rack": "1", "zone": "2"},
     }
-    assert [note.split()[0] for note in parsed.notes] == ["-pid-file", "-disable-host-node-id"]
+    assert [note.split()[0] for note in parsed.notes] == ["-disable-host-node-id"]
 
 
 def test_every_flag_has_the_same_value_as_its_line_of_hcl():
     flags = [f"-{flag}={EXAMPLES[setting.kind]}" for flag, setting in BY_FLAG.items()]
     settings = parse_command_line([*AGENT.split(), *flags]).settings
-    assert len(settings) == len(BY_FLAG) - len(["-log-file", "-pid-file"])
+    assert len(settings) == len(BY_FLAG)
     text = "\n".join(settings_hcl(settings))
     source, problems = read_leniently(decode_hcl(text, name="flags").content)
     assert (source.values, problems) == (settings, [])
