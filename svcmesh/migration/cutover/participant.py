@@ -85,6 +85,7 @@ class Cutover:
                     catalog,
                     events,
                     lan.members,
+                    lambda addresses: lan.pool.gossip.join(addresses),
                     tls.consul_policy,
                     tls.outgoing_policy,
                     read,

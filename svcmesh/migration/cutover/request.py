@@ -8,6 +8,7 @@ from uuid import uuid4
 
 from msgspec import Struct, field
 
+from gossip import Address
 from gossip.serf.events import Member
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.cluster.lan.events import UserEvents
@@ -92,6 +93,8 @@ class CutoverContext(Struct, frozen=True):
     catalog: Catalog
     events: UserEvents
     members: Callable[[], Sequence[Member]]
+    join: Callable[[Sequence[Address]], Awaitable[object]]
+    """Exchanges member lists with the given LAN addresses, and ignores those that fail."""
     rules: Callable[[], OutgoingTlsPolicy]
     """Returns the TLS policy for HTTPS requests to Consul servers."""
     call_rules: Callable[[], OutgoingTlsPolicy]

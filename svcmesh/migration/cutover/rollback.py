@@ -11,15 +11,14 @@ valid, because svcmesh no longer accepts any.
 """
 
 import asyncio
-import logging
 import time
 from typing import Final
 
 from gossip.serf.events import MemberStatus
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.phrases import join_truncated
-from svcmesh.migration.coexistence.consul_rpc import trigger_election
 from svcmesh.migration.cutover.consul import ConsulError
+from svcmesh.migration.cutover.consul_election import assist_election
 from svcmesh.migration.cutover.export import ExportedState, KeyPreExport, export_keys, export_rest
 from svcmesh.migration.cutover.preflight import agents_to_pause, missing_for_rollback, unknown
 from svcmesh.migration.cutover.request import (
@@ -28,7 +27,7 @@ from svcmesh.migration.cutover.request import (
     CutoverRequest,
     CutoverStatus,
 )
-from svcmesh.migration.cutover.rollback_records import RollbackRecords
+from svcmesh.migration.cutover.rollback_records import RollbackRecords, Voter
 from svcmesh.migration.cutover.rollback_transfer import RollbackState, RollbackTransfer
 from svcmesh.raft.types import ServerId
 from svcmesh.store.cutover.attempt import PROGRESS_S, TO_CONSUL, Attempt, Step
@@ -38,12 +37,7 @@ from svcmesh.store.state.commands import CutoverClose
 from svcmesh.store.state.cutover_component import CutoverComponent, CutoverPhase
 from svcmesh.store.state.mesh_component import MeshComponent
 
-logger = logging.getLogger("store")
-
 ALREADY_ROLLED_BACK: Final = "Consul's store is already authoritative"
-CONSUL_STARTUP_S: Final = 30.0
-"""How long to wait for the Consul servers to start before giving up on an early election."""
-POLL_S: Final = 0.05
 BYTES_PER_S_MIN: Final = 5_000_000
 """A pessimistic transfer rate to the hosts, used to compute the timeout."""
 MESH_CHANGED: Final = (
@@ -137,7 +131,7 @@ class StoreRollback:
         report.add_line("The store was rolled back. Requests are paused until Consul has a leader")
         # Finish the report now, because this host may be among those that are rolled back.
         report.finish()
-        await self._speed_up_election()
+        await assist_election(self._agent, self._returning_voters())
 
     def transfer_leadership(self) -> None:
         """Transfer leadership away if this server's own host will be rolled back to Consul.
@@ -199,24 +193,8 @@ class StoreRollback:
     async def _export(self) -> ExportedState:
         return await export_rest(self._agent, self._records, self._request.token, self._pre_export)
 
-    async def _speed_up_election(self) -> None:
-        """Trigger a Consul leader election as soon as all Consul servers have started.
-
-        They would otherwise wait for their election timeout, which is 5 to 10 s by default.
-        """
-        agent, consul = self._agent, self._agent.consul("")
-        voter = next(voter for voter in self._records.voters if voter.node in self._targets)
-        try:
-            async with asyncio.timeout(CONSUL_STARTUP_S):
-                while (found := await consul.leaders()).count(False) < len(self._targets):
-                    if True in found:
-                        return
-                    await asyncio.sleep(POLL_S)
-            await trigger_election(voter.address, agent.call_rules(), agent.config().datacenter)
-        except (OSError, TimeoutError, SvcmeshError) as error:
-            logger.info("cannot trigger an early Consul election, so it will be slower: %s", error)
-        finally:
-            consul.close()
+    def _returning_voters(self) -> tuple[Voter, ...]:
+        return tuple(voter for voter in self._records.voters if voter.node in self._targets)
 
     def _missing(self) -> list[str]:
         members, state = self._agent.members(), self._agent.server.state
@@ -252,7 +230,7 @@ class StoreRollback:
     async def read_last(self) -> None:
         """Export the remaining state and wait until every Consul server host has it on disk."""
         rest, records = await self._export(), self._records
-        voters = tuple(voter for voter in records.voters if voter.node in self._targets)
+        voters = self._returning_voters()
         fields = self._active_store.version, rest.size_bytes, rest.index, records.term, voters
         await self._transfer.deliver(
             rest, RollbackState(*fields, self._pre_export_version, rest.gone), self._targets

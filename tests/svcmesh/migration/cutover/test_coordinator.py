@@ -31,7 +31,7 @@ async def test_failure_report_names_the_server_and_cause(error: Exception, messa
     server = SimpleNamespace(consensus=SimpleNamespace(is_leader=True))
     unused = cast("Any", None)
     agent = CutoverContext(
-        lambda: cast("Any", config), cast("Any", server), *[unused] * 3, list, *[unused] * 4
+        lambda: cast("Any", config), cast("Any", server), *[unused] * 3, list, *[unused] * 5
     )
     coordinator = CutoverCoordinator(agent)
     report = coordinator.begin(CutoverRequest(token="operator"))
