@@ -127,6 +127,22 @@ async def test_query_follows_the_default_policy_with_rising_indexes(api):
 
 
 @in_virtual_time
+async def test_index_rises_when_a_move_is_repeated(api):
+    view = api.agent.view
+    api.remote = api.remote.like([ServiceAnswer(NodeAnswer("far", "10.2.0.1"), "web", "", 80, 1)])
+    delete_policy(view, "web")
+    add_node(api.agent, "a", "10.0.0.1")
+    for change, expected in 2 * (
+        (lambda: set_policy(view, "*", "*.service.dc2=1"), ["dc2/web/10.2.0.1:80"]),
+        (lambda: set_policy(view, "*", Failover=["*.service.dc2"]), ["a"]),
+    ):
+        index, query = (await api.get(WEB)).index, await api.watch()
+        change()
+        for answer in await query, await api.get(WEB):
+            assert (ids(answer), answer.index > index) == (expected, True)
+
+
+@in_virtual_time
 async def test_query_notices_a_change_while_its_list_is_built(api):
     add_node(api.agent, "a", "10.0.0.1")
     index, route = (await api.get(WEB)).index, api.agent.router.route
