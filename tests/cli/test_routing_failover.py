@@ -71,7 +71,8 @@ def test_first_policy_that_would_end_the_failover_is_refused(run, api, flags):
     [
         (ZONE, DEFAULT, "", "PUT", "web stays in this datacenter"),
         (ZONE, DEFAULT, "-force", "DELETE", "web now fails over"),
-        ({}, DEFAULT, "", "DELETE", "web now fails over"),
+        ({}, DEFAULT, "", "DELETE", "web now fails over by the default policy."),
+        ({}, {"Targets": [{"Name": "*.service.dc2"}]}, "", "DELETE", "also moves its traffic"),
         ({"NearestN": 1, **ZONE}, DEFAULT, "", "DELETE", ""),
         (ZONE, {}, "", "DELETE", ""),
         (ZONE, None, "", "DELETE", ""),
