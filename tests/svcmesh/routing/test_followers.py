@@ -6,8 +6,9 @@ import pytest
 
 from svcmesh.cluster.wan.errors import UnreachableError
 from svcmesh.dns import remote_cache
-from svcmesh.routing.followers import CHECK_ALL_S, CHECK_S
+from svcmesh.routing.followers import CHECK_ALL_S, CHECK_S, Follower, Followers
 from svcmesh.routing.router import UNRESTRICTED
+from tests.support.virtual import in_virtual_time
 from tests.svcmesh.routing.world import World, in_world
 
 
@@ -89,3 +90,17 @@ async def test_canceled_reader_is_not_woken_and_lets_the_watch_end(world: World)
     routed.watch_remote(woken.set)()
     await asyncio.sleep(100)
     assert (woken.is_set(), world.there.waiting) == (False, set())
+
+
+@in_virtual_time
+async def test_reader_is_woken_once_and_never_after_it_was_canceled_during_a_check():
+    followers, woken = Followers(lambda: None), []
+
+    def wake_and_cancel_the_next() -> None:
+        woken.append("first")
+        cancel()
+
+    followers.add(Follower(lambda: False, lambda: False, wake_and_cancel_the_next))
+    cancel = followers.add(Follower(lambda: False, lambda: False, lambda: woken.append("next")))
+    await asyncio.sleep(3 * CHECK_S)
+    assert woken == ["first"]

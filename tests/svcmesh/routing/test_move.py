@@ -120,6 +120,20 @@ async def test_service_that_exists_only_here_is_watched_instead_of_fetched_again
     assert await world.answer("solo") == REMOTE
 
 
+@in_world
+async def test_service_that_stays_here_has_not_failed_over(world: World):
+    world.add(LOCAL, name="solo")
+    world.policy("*", AWAY)
+    assert await world.answer("solo") == LOCAL
+    assert not world.view.routing.was_found_elsewhere("solo")
+
+
+@in_world
+async def test_move_fails_over_to_the_local_instances_and_then_to_unused_datacenters(world: World):
+    world.policy("*", AWAY, "*.service.dc3=0", Failover=["*.service.dc3"])
+    assert world.view.routing.moved("web", None).failover == ("web", "web.service.dc3")
+
+
 def test_remote_targets_are_stored_as_the_first_failovers():
     targets = [{"Name": "*"}, {"Name": "*.service.DC2"}, {"Name": "*.service.dc4", "Weight": 0}]
     policy = parse_policy("*", {"Targets": targets, "Failover": ["*.service.dc3", "*.service.dc2"]})
