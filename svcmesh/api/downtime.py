@@ -4,6 +4,7 @@ import time
 from typing import Final
 
 from svcmesh.api.common.authorization import result_filter_of
+from svcmesh.api.common.explanations import require_own_catalog
 from svcmesh.api.components import Call
 from svcmesh.diagnostics.history.downtime import Period
 from svcmesh.diagnostics.history.spans import most_at_once
@@ -22,6 +23,7 @@ async def downtime(call: Call) -> Response:
     name, now_utc = call.param("service"), time.time()
     if not name:
         raise ApiError(400, "Missing service: the name of a service")
+    require_own_catalog(call)
     period = await period_of(call, now_utc - 60 * MINUTES, now_utc, is_current=True)
     spans, away = await run_sliced(period.of_service(name)), period.away()
 

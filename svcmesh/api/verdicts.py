@@ -10,7 +10,7 @@ from typing import Final
 
 from svcmesh.api.common.authorization import result_filter_of
 from svcmesh.api.common.endpoints import DcForwarding, Endpoints
-from svcmesh.api.common.explanations import dns_explainer, uses_consul_catalog
+from svcmesh.api.common.explanations import dns_explainer, require_own_catalog
 from svcmesh.api.common.hash_blocking import POLL_INTERVAL_S, with_hash_blocking
 from svcmesh.api.common.permissions import CATALOG
 from svcmesh.api.common.readiness import ALONE, require_no_doubt, wait_for_catalog_sync
@@ -52,8 +52,7 @@ async def verdicts(call: Call) -> Response:
     service, node = call.param("service"), call.param("node")
     if service and node:
         raise ApiError(400, "Invalid parameters: expected service or node, not both")
-    if uses_consul_catalog(call):
-        raise ApiError(404, "In coexistence mode, the services are in Consul's catalog")
+    require_own_catalog(call)
     await wait_for_catalog_sync(call)
     components, acl_filter = call.components, result_filter_of(call)
     problems = await components.findings.problems(acl_filter, has_clients=False, merges_nodes=True)

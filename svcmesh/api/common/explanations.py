@@ -7,6 +7,7 @@ from svcmesh.acl.denials import PermissiveAuthorizer
 from svcmesh.acl.resolver import UNKNOWN, AclUnavailableError, UnknownTokenError
 from svcmesh.api.components import Call
 from svcmesh.catalog.records import QueryRecord
+from svcmesh.net.http.messages import ApiError
 from svcmesh.queries.prepared import resolve_query_token
 from svcmesh.queries.selection import omits_suspects
 from svcmesh.routing.explanation import DnsExplainer, DnsRules
@@ -53,6 +54,12 @@ def uses_consul_catalog(call: Call) -> bool:
     """Return True if DNS answers from Consul's catalog, as it does in coexistence mode."""
     upstream = call.components.upstream
     return upstream is not None and upstream.is_authoritative
+
+
+def require_own_catalog(call: Call) -> None:
+    """Raise a 404 error in coexistence mode, where this agent's catalog lacks Consul's hosts."""
+    if uses_consul_catalog(call):
+        raise ApiError(404, "In coexistence mode, the services are in Consul's catalog")
 
 
 def has_discovery(call: Call) -> bool:

@@ -1,6 +1,7 @@
 """What `/v1/internal/ui/verdicts` and `/v1/agent/downtime` tell a token that reads little."""
 
 import time
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -10,6 +11,7 @@ from svcmesh.catalog.replica.changes import ExternalNode
 from svcmesh.catalog.view.change_log import Change, ChangeKind
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as, external
 from tests.svcmesh.api.client import serving
+from tests.svcmesh.api.fakes import FakeAgent
 
 VERDICTS, DOWNTIME = "/v1/internal/ui/verdicts", "/v1/agent/downtime"
 PATHS = [
@@ -63,3 +65,11 @@ async def test_healthy_service_is_hidden_if_the_token_for_dns_cannot_read_it():
 @pytest.mark.parametrize("path", [DOWNTIME, f"{VERDICTS}?service=web&node=n1"])
 async def test_request_needs_one_subject(client, path):
     assert (await client.get(path)).status == 400
+
+
+@pytest.mark.parametrize("path", [DOWNTIME, VERDICTS])
+@pytest.mark.parametrize(("is_authoritative", "status"), [(True, 404), (False, 200)])
+async def test_nothing_is_judged_while_consul_has_the_catalog(path, is_authoritative, status):
+    upstream = SimpleNamespace(is_authoritative=is_authoritative, forward=lambda *_: None)
+    async with serving(FakeAgent(upstream=upstream)) as client:
+        assert (await client.get(f"{path}?service=web")).status == status
