@@ -2,7 +2,8 @@
 
 Its *successor* is the next instance of the same service to be registered:
 
-- within `START_S`, if no healthy instance was left. One that is already starting counts too.
+- within `START_S`, if no healthy instance was left. One that is already starting counts too,
+  unless it is in maintenance.
 - at any time, if an inventory has found that no instance was left at all.
 
 `spells.py` applies the result, and handles an instance that returns itself. Service names are
@@ -11,7 +12,7 @@ lowercase here.
 
 from collections.abc import Callable, Container, Iterator
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -32,17 +33,30 @@ class Loss(Struct, gc=False):
     """Whether nothing since has shown that the service has other instances."""
 
 
+class _Succession(NamedTuple):
+    origin: Place
+    at_utc: float
+
+
 class Successions:
     def __init__(self) -> None:
         self._losses: dict[str, list[Loss]] = {}
         """The losses without a successor, by service, oldest first."""
         self._unrecovered: dict[Place, str] = {}
         """The service of each instance that left failing, or succeeds one, until it passes."""
-        self._origins: dict[Place, Place] = {}
+        self._successors: dict[Place, _Succession] = {}
 
     def origin(self, place: Place) -> Place:
         """Return the first of the failed instances that an instance succeeds, or else itself."""
-        return self._origins.get(place, place)
+        found = self._successors.get(place)
+        return found.origin if found else place
+
+    def by_origin(self) -> dict[Place, list[Place]]:
+        """Return the successors of each failed instance, including those that have never failed."""
+        found: dict[Place, list[Place]] = {}
+        for place, succession in self._successors.items():
+            found.setdefault(succession.origin, []).append(place)
+        return found
 
     def is_unrecovered(self, place: Place, service: str) -> bool:
         return self._unrecovered.get(place) == service
@@ -92,19 +106,24 @@ class Successions:
         """Return whether a service has had no instance since it lost a failing one."""
         return any(one.awaited_until_utc == inf for one in self._losses.get(service, ()))
 
-    def succeed(self, lost: Place, successor: Place, service: str) -> bool:
+    def succeed(self, lost: Place, successor: Place, service: str, *, at_utc: float) -> bool:
         """Let `successor` continue a failure. Return False if `lost` had never answered."""
         if successor == lost or not self.is_unrecovered(lost, service):
             return False
-        self._unrecovered[successor], self._origins[successor] = service, self.origin(lost)
+        self._unrecovered[successor] = service
+        self._successors[successor] = _Succession(self.origin(lost), at_utc)
         return True
 
     def forget(self, until_utc: float, has_spells: Callable[[Place], object]) -> None:
-        """Drop the losses up to `until_utc`, and the state of instances without spells."""
+        """Drop the losses up to `until_utc`, and the older state of instances without spells."""
         self._losses = {
             service: losses
             for service, losses in self._losses.items()
             if losses[-1].at_utc > until_utc
         }
         self._unrecovered = {key: one for key, one in self._unrecovered.items() if has_spells(key)}
-        self._origins = {key: one for key, one in self._origins.items() if has_spells(key)}
+        self._successors = {
+            key: one
+            for key, one in self._successors.items()
+            if one.at_utc > until_utc or has_spells(key)
+        }
