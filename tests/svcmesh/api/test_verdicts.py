@@ -69,7 +69,7 @@ async def test_request_needs_one_subject(client, path):
 
 @pytest.mark.parametrize("path", [DOWNTIME, VERDICTS])
 @pytest.mark.parametrize(("is_authoritative", "status"), [(True, 404), (False, 200)])
-async def test_nothing_is_judged_while_consul_has_the_catalog(path, is_authoritative, status):
+async def test_request_gets_404_only_in_coexistence_mode(path, is_authoritative, status):
     upstream = SimpleNamespace(is_authoritative=is_authoritative, forward=lambda *_: None)
     async with serving(FakeAgent(upstream=upstream)) as client:
         assert (await client.get(f"{path}?service=web")).status == status
