@@ -29,7 +29,7 @@ def latest_groups(
         if is_wanted(change):
             taken.append(replace(change, out_s=0.0) if change.out_s else change)
             count += change.what not in (ChangeKind.NODE_FAILED, ChangeKind.NODE_RETURNED)
-    groups = yield from group_changes(_with_flapping_merged(taken)[::-1])
+    groups = yield from group_changes(_with_flapping_merged(taken)[::-1], merges_services=True)
     for group in groups if count == CHANGES_MAX else ():
         group.is_partial = group.began_utc - taken[-1].at_utc <= GROUP_WINDOW_S
     return sorted(groups, key=lambda group: group.at_utc, reverse=True)

@@ -1,5 +1,7 @@
 """The groups in the lists of latest changes."""
 
+from msgspec.structs import replace
+
 from svcmesh.catalog.view.change_log import Change
 from svcmesh.diagnostics.history.latest import CHANGES_MAX, latest_groups
 from svcmesh.lib.loop.time_slicing import run_sliced
@@ -21,6 +23,22 @@ async def test_failures_of_several_instances_are_dated_and_sorted_by_the_first()
     joined = Change(4, K.NODE_JOINED, "other")
     groups = await groups_of(first, joined, *others, health(33, "hidden", "passing", "critical"))
     assert [(one.at_utc, one.count) for one in groups] == [(4, 1), (0, 5)]
+
+
+def of_service(name, at_utc, old="passing", new="critical", text="disk full"):
+    fields = {"service": name, "service_id": name, "check_id": name}
+    return replace(health(at_utc, "n1", old, new, text), check=f"Service '{name}' check", **fields)
+
+
+async def test_services_that_fail_together_with_the_same_output_share_a_line():
+    groups = await groups_of(of_service("a", 0), of_service("b", 1), of_service("c", 2, text="no"))
+    assert [(one.at_utc, [*one.services]) for one in groups] == [(2, ["c"]), (0, ["b", "a"])]
+
+
+async def test_shared_line_does_not_date_a_failure_before_the_recovery_that_preceded_it():
+    recovery = of_service("b", 2, "critical", "passing", "")
+    groups = await groups_of(of_service("a", 0), recovery, of_service("b", 5))
+    assert [one.at_utc for one in groups] == [5, 2, 0]
 
 
 async def test_flapping_check_is_one_line_and_an_earlier_outage_keeps_its_own():
