@@ -79,6 +79,6 @@ def test_dialog_formats_advice_like_the_first_page_and_quotes_a_check_literally(
         open_dialog(page, report)
         page.wait_for("no `db`. See (1) above", selector="dialog")
         assert page.run("document.querySelector('dialog li:last-child').innerHTML") == (
-            'n1: is broken. <p class="advice">'
-            "Repair it.<br>(1) Stop.<br>(2) Run <code>init</code>.</p>"
+            'n1: is broken. <p class="advice">Repair it.<br>(1) Stop.<br>'
+            '(2) Run <span class="unbroken"><code>init</code>.</span></p>'
         )

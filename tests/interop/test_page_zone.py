@@ -27,7 +27,7 @@ def test_failed_zone_is_named_first_and_pushes_nothing_out(tmp_path):
         publish(host, check_of(host, "critical", "500"))
         page.wait_for("checkout: 1 of 4 instances is down", "check “HTTP”: 500", "10 hosts")
         fleet.fail_zone(ZONES[1])
-        page.wait_for("10 nodes failed", "checkout on checkout-2 passing → critical", "10 of 10")
+        page.wait_for("10 nodes failed", "checkout-2 check “HTTP” passing → critical", "10 of 10")
         wait_until(lambda: re.fullmatch(HEADLINE, page.text("h1")), what=page.text)
         doctor = [sys.executable, "-m", "svcmesh", "doctor", f"-http-addr={address}"]
         assert re.match(HEADLINE, subprocess.run(doctor, capture_output=True, text=True).stdout)
