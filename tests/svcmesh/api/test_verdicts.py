@@ -56,6 +56,13 @@ async def test_token_reads_the_failures_of_its_own_service():
     assert (chart["Seconds"] >= 60, chart["Minutes"][-1]) == (True, 1)
 
 
+async def test_only_a_token_that_reads_all_instances_learns_whether_a_name_has_an_answer():
+    _, _, _, own, other, *_ = await responses("web", [("mine", "db")])
+    assert (own["Service"]["Name"], own["Names"], other["Service"]) == ("web", [], None)
+    _, _, _, own, *_ = await responses("all", [])
+    assert own["Names"] == [{"Tag": "", "Answered": False}]
+
+
 async def test_healthy_service_is_hidden_if_the_token_for_dns_cannot_read_it():
     listed, _, _, one, *_ = await responses("all", [])
     assert {service["Status"] for service in listed["Services"]} == {"hidden"}
