@@ -14,7 +14,9 @@ def outages(node, state="outage"):
     assert [line.split('"')[1] for line in alerting] == names
     gauges = node.get("agent/metrics")["Gauges"]
     counted = [one for one in gauges if one["Labels"].get("severity") == state]
-    assert sum(one["Value"] for one in counted if one["Labels"]["subject"] != "store") == len(names)
+    total = sum(one["Value"] for one in counted if one["Labels"]["subject"] != "store")
+    # A client with a live server leaves the catalog's problems to that server.
+    assert total == (len(names) if node.is_server else 0)
     return names
 
 
