@@ -57,7 +57,7 @@ from svcmesh.catalog.replica.messages import CatalogMessage, Envelope, Page, Pag
 from svcmesh.catalog.replica.paging import next_page, size_bytes
 from svcmesh.catalog.replica.sending.broadcast import ENVELOPE_BYTES
 from svcmesh.catalog.replica.sending.tree import BroadcastTree
-from svcmesh.cluster.lan.tags import local_tags
+from svcmesh.cluster.common.tags import local_tags
 from svcmesh.simulate.traffic import Traffic
 
 FIRST, SECOND, LOADER = "127.0.0.2", "127.0.0.3", "127.0.0.4"

@@ -25,7 +25,7 @@ from gossip.wire import (
 )
 from gossip.wire import messages as wire
 from svcmesh import __version__
-from svcmesh.cluster.lan.tags import local_tags
+from svcmesh.cluster.common.tags import local_tags
 from tests.simulation.kernel.network import Host, network
 from tests.simulation.kernel.processes import Process
 from tests.simulation.kernel.scheduler import scheduler

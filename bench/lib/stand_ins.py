@@ -41,7 +41,7 @@ from svcmesh.catalog.records import Body, NodeId
 from svcmesh.catalog.replica import codec, messages
 from svcmesh.catalog.replica.bodies import body_key, encode_body
 from svcmesh.catalog.replica.entries import Entry, Origin
-from svcmesh.cluster.lan.tags import local_tags
+from svcmesh.cluster.common.tags import local_tags
 from svcmesh.errors import DecodeError
 from svcmesh.revision import revision
 

@@ -20,10 +20,10 @@ from random import Random
 from bench.lib.agents import Agent, Program, running, until
 from dnsserver.config import DnsConfig
 from dnsserver.wire.labels import encode_name
+from svcmesh.catalog.history.change_log import ChangeLog
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.repair.sync_stages import Sync
-from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.coordinates import NodeCoordinates
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.lookups.names import LookupNames

@@ -6,7 +6,7 @@ from typing import Final
 
 from svcmesh.catalog.records import DEFAULT_POLICY, ROUTING_LABEL, RoutingRecord
 from svcmesh.catalog.view.routing import can_inherit, remote_targets
-from svcmesh.cluster.lan.tags import is_older
+from svcmesh.cluster.common.tags import is_older
 from svcmesh.errors import SvcmeshError
 from svcmesh.lib.phrases import join_truncated
 from svcmesh.routing.definition import parse_policy

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.denials import strict
+from svcmesh.catalog.history.change_log import Change, ChangeKind
 from svcmesh.catalog.records import DEFAULT_POLICY, InheritedPolicy, RoutingRecord
-from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.catalog.view.queries import QueryRow
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 

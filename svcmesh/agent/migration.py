@@ -19,9 +19,9 @@ from svcmesh.api.coordinates import coordinate_json
 from svcmesh.api.routes import LazyRoutes
 from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.readiness import Readiness
+from svcmesh.cluster.common.tags import COEXISTENCE_SERVER_TAG, is_consul_server
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool
-from svcmesh.cluster.lan.tags import COEXISTENCE_SERVER_TAG, is_consul_server
 from svcmesh.cluster.wan.calls.rpc import DatacenterRpc
 from svcmesh.cluster.wan.topology import DcPlace, all_places
 from svcmesh.config import AgentConfig

@@ -14,7 +14,7 @@ from svcmesh.api.common.leader import at_leader
 from svcmesh.api.common.parameters import flag
 from svcmesh.api.common.permissions import CATALOG
 from svcmesh.api.components import Call
-from svcmesh.cluster.lan.tags import CLIENT_ROLE, SERVER_ROLE
+from svcmesh.cluster.common.tags import CLIENT_ROLE, SERVER_ROLE
 from svcmesh.diagnostics.lookups.names import QUERY_SUFFIX
 from svcmesh.diagnostics.lookups.table import RETENTION_S
 from svcmesh.diagnostics.lookups.usage import AgentRow, client_node, remote_targets

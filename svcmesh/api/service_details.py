@@ -7,9 +7,9 @@ from svcmesh.api.common.blocking import Read
 from svcmesh.api.common.endpoints import Endpoints
 from svcmesh.api.common.permissions import CATALOG
 from svcmesh.api.components import Call
+from svcmesh.catalog.history.versions import version_of
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.topics import INSTANCES, service_topic
-from svcmesh.catalog.view.versions import version_of
 from svcmesh.lib.golang.formats import join_host_port
 from svcmesh.net.http.lists import IncrementalJson, Rows
 from svcmesh.routing.selectors import location_of

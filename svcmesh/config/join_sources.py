@@ -1,6 +1,6 @@
 """Parses the `exec=` and `provider=` values that `retry_join` and similar settings accept.
 
-`cluster/lan/auto_join.py` performs the discovery.
+`cluster/common/auto_join.py` performs the discovery.
 """
 
 import re

@@ -17,12 +17,12 @@ from gossip.serf.events import Member, MemberStatus
 from gossip.serf.restart_grace import AWAY_TAG
 from gossip.types import MemberName
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.catalog.history.flapping import Flaps
 from svcmesh.catalog.records import NODE_MAINTENANCE, HealthStatus, NodeRecord
-from svcmesh.catalog.view.flapping import Flaps
 from svcmesh.catalog.view.maintenance import is_planned
 from svcmesh.catalog.view.rows import CheckRow, NodeRow
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.cluster.lan.tags import is_server
+from svcmesh.cluster.common.tags import is_server
 from svcmesh.diagnostics.detectors.services import explain_missing_output, is_serf_check
 from svcmesh.diagnostics.problems import Problem, Severity
 from svcmesh.services.checks.output_summary import summarize_output

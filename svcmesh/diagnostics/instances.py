@@ -1,7 +1,7 @@
 """Explains the health of a service instance, check by check.
 
-The data comes from one agent's catalog and change log (`catalog/view/change_log.py`). This module
-does no I/O. Whether DNS returns the instance is left to `routing/explanation.py`.
+The data comes from one agent's catalog and change log (`catalog/history/change_log.py`). This
+module does no I/O. Whether DNS returns the instance is left to `routing/explanation.py`.
 """
 
 from collections.abc import Callable
@@ -12,8 +12,8 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.catalog.history.change_log import Change, ChangeLog
 from svcmesh.catalog.records import CheckRecord, is_maintenance
-from svcmesh.catalog.view.change_log import Change, ChangeLog
 from svcmesh.catalog.view.health import is_served
 from svcmesh.catalog.view.rows import CheckRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView

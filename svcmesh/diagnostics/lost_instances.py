@@ -9,10 +9,10 @@ from collections.abc import Generator, Iterable, Sequence
 from msgspec import Struct
 
 from dnsserver.names import CONNECT
+from svcmesh.catalog.history.change_log import Change, ChangeKind, ChangeLog
+from svcmesh.catalog.history.departures import TOGETHER_S
+from svcmesh.catalog.history.edits import TAGS, shorten
 from svcmesh.catalog.tag_checks import TagResult
-from svcmesh.catalog.view.change_log import Change, ChangeKind, ChangeLog
-from svcmesh.catalog.view.departures import TOGETHER_S
-from svcmesh.catalog.view.edits import TAGS, shorten
 from svcmesh.catalog.view.maintenance import is_in_maintenance
 from svcmesh.catalog.view.rows import CheckRow, ServiceRow
 from svcmesh.catalog.view.tag_checks import tag_results

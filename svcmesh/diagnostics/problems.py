@@ -17,7 +17,7 @@ class Severity(StrEnum):
     DEGRADED = "degraded"
     """Partly unavailable."""
     FLAPPING = "flapping"
-    """Alternating between healthy and unhealthy (`catalog/view/flapping.py`)."""
+    """Alternating between healthy and unhealthy (`catalog/history/flapping.py`)."""
     WARNING = "warning"
     """Nothing is unavailable yet."""
     WITHDRAWN = "withdrawn"

@@ -8,8 +8,8 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.catalog.history.change_log import ChangeLog
 from svcmesh.catalog.records import HealthStatus, MeshServiceRecord, is_maintenance
-from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.maintenance import is_in_maintenance
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.sidecars import served_instances

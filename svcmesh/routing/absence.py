@@ -15,10 +15,10 @@ from msgspec.structs import replace
 
 from dnsserver.directory.pool import ServicePool
 from dnsserver.names import CONNECT
+from svcmesh.catalog.history.change_entries import Delay, subject_at
+from svcmesh.catalog.history.change_log import ChangeKind, ChangeLog
+from svcmesh.catalog.history.departures import TOGETHER_S, Departure, latest
 from svcmesh.catalog.records import QueryRecord, RoutingRecord
-from svcmesh.catalog.view.change_entries import Delay, subject_at
-from svcmesh.catalog.view.change_log import ChangeKind, ChangeLog
-from svcmesh.catalog.view.departures import TOGETHER_S, Departure, latest
 from svcmesh.catalog.view.maintenance import is_in_maintenance, maintenance_checks
 from svcmesh.catalog.view.rows import ServiceRow
 from svcmesh.catalog.view.view import CatalogView

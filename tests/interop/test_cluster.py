@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from svcmesh.cluster.lan.pool import AWAY_S
+from svcmesh.cluster.common.pool import AWAY_S
 from tests.interop.processes import (
     PATIENCE_S,
     Svcmesh,

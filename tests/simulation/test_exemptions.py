@@ -153,5 +153,5 @@ def test_flapping_service_with_a_steady_host_is_found(cluster, monkeypatch):
 
 
 def test_flapping_for_over_ten_minutes_is_found(cluster, monkeypatch):
-    monkeypatch.setattr("svcmesh.catalog.view.flapping.QUIET_S", 900.0)
+    monkeypatch.setattr("svcmesh.catalog.history.flapping.QUIET_S", 900.0)
     assert "flapping" in reboot_twice(cluster, monkeypatch, "c1")

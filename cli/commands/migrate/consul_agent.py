@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from gossip.serf.events import MemberStatus
-from svcmesh.cluster.lan.tags import is_consul_server, is_server
+from svcmesh.cluster.common.tags import is_consul_server, is_server
 from svcmesh.config import AgentConfig
 from svcmesh.config.consul import parse_addresses
 from svcmesh.config.net_settings import tls_settings

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from gossip.serf.events import Member, MemberStatus
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.cluster.lan.tags import is_server
+from svcmesh.cluster.common.tags import is_server
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.config.net_settings import http_listeners
 from svcmesh.errors import ConfigError, StorageError

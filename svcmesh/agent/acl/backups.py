@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from svcmesh.cluster.lan.tags import BACKUPS_DENIED_TAG
+from svcmesh.cluster.common.tags import BACKUPS_DENIED_TAG
 
 QUIET_S: Final = 25.0
 """The tag is cleared after this long without a denial. The snapshot agent retries every 10 s."""

@@ -18,7 +18,7 @@ from svcmesh.store.state.commands import AclDelete, JoinTokenDelete
 from svcmesh.store.state.join_token_component import JoinTokenComponent
 
 if TYPE_CHECKING:
-    from svcmesh.cluster.lan.pool import GossipPool
+    from svcmesh.cluster.common.pool import GossipPool
     from svcmesh.store.server.server import StoreServer
     from svcmesh.store.store import ConsistentStore
 

@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Callable, Collection
 
-from svcmesh.cluster.lan.peers import LAN_FILES, WAN_FILES
+from svcmesh.cluster.common.peers import LAN_FILES, WAN_FILES
 from svcmesh.config import AgentConfig
 
 logger = logging.getLogger("agent")

@@ -5,11 +5,11 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from gossip.types import Address, MemberName
-from svcmesh.cluster.lan.joining import SEARCH_S
+from svcmesh.cluster.common.joining import SEARCH_S
+from svcmesh.cluster.common.pool import GossipPool
+from svcmesh.cluster.common.suspicion_text import silent_s
+from svcmesh.cluster.common.tags import STORE_TAG, StoreTag, is_consul_server, server_port
 from svcmesh.cluster.lan.lan import LanPool
-from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.lan.suspicion_text import silent_s
-from svcmesh.cluster.lan.tags import STORE_TAG, StoreTag, is_consul_server, server_port
 from svcmesh.config import AgentConfig
 from svcmesh.net.rpc import RpcPool
 from svcmesh.store.server.status import ServerStatus, fetch_status

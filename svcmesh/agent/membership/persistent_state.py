@@ -1,7 +1,7 @@
 """Agent state that survives restarts: node ID, counters, known peers and selected Raft cluster.
 
 State is written when it changes, and failed writes are retried. Services and checks are persisted
-by `services/persistence.py`, and gossip keys by `cluster/lan/keyring.py`.
+by `services/persistence.py`, and gossip keys by `cluster/common/keyring.py`.
 
 These are the files of all components in `data_dir`. A test damages each of them.
 
@@ -47,8 +47,8 @@ from uuid import UUID, uuid4
 from gossip.serf.lamport import LamportTimes
 from gossip.types import Incarnation
 from svcmesh.catalog.view.index_range import first_index, reservation_at, unsaved_first_index
-from svcmesh.cluster.lan.cluster_selection import SelectedCluster
-from svcmesh.cluster.lan.peers import LAN_FILES, WAN_FILES, PoolState
+from svcmesh.cluster.common.cluster_selection import SelectedCluster
+from svcmesh.cluster.common.peers import LAN_FILES, WAN_FILES, PoolState
 from svcmesh.config import AgentConfig
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir, FileChanges

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from svcmesh.acl.resolver import AclResolver
 from svcmesh.agent.reload.reloading import CurrentConfig
 from svcmesh.agent.rpc.rpc_authorization import authorized_methods
-from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.common.pool import GossipPool
 from svcmesh.cluster.lan.servers import Servers
 from svcmesh.config import AgentConfig
 from svcmesh.config.net_settings import tls_settings

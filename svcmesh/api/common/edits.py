@@ -6,7 +6,7 @@ from functools import partial
 from svcmesh.api.common.authorization import authorizer_of
 from svcmesh.api.common.server_settings import has_key_list_policy
 from svcmesh.api.components import Call
-from svcmesh.catalog.view.edits import Edit
+from svcmesh.catalog.history.edits import Edit
 from svcmesh.diagnostics.history.store_edits import StoreEdits
 
 

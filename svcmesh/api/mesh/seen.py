@@ -12,7 +12,7 @@ from svcmesh.api.common.permissions import checked_by_handler
 from svcmesh.api.components import Call
 from svcmesh.api.mesh import records
 from svcmesh.api.mesh.intentions import PATH, intention_json, pair_of
-from svcmesh.cluster.lan.tags import CUT_OFF_TAG
+from svcmesh.cluster.common.tags import CUT_OFF_TAG
 from svcmesh.diagnostics.redaction import redact_node
 from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.mesh.connection_stats import RETENTION_S, ConnectionStats, Pair

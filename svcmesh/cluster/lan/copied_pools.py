@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 from gossip.serf.events import Member, MemberStatus
 from gossip.serf.restart_grace import AWAY_TAG
+from svcmesh.cluster.common.pool import GossipPool
+from svcmesh.cluster.common.tags import is_server
 from svcmesh.cluster.lan.duplicate_ids import KEPT_OUT_S, NEW_ID_ADVICE
-from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.lan.tags import is_server
 
 logger = logging.getLogger("agent.serf")
 

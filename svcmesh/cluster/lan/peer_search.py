@@ -15,7 +15,7 @@ from gossip import Gossip
 from gossip.serf.events import MemberStatus
 from gossip.serf.failed_peers import DIAL_PAUSE_S_MIN
 from gossip.types import Address, MemberName, Peer
-from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.common.pool import GossipPool
 from svcmesh.lib.loop.tasks import BackgroundTasks
 
 PING_PAUSE_S: Final = 0.025

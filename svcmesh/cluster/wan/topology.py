@@ -14,7 +14,7 @@ from gossip.serf import distance_s, is_believable
 from gossip.serf.events import Member, MemberStatus
 from gossip.types import MemberName
 from gossip.wire.messages import Coordinate
-from svcmesh.cluster.lan.tags import (
+from svcmesh.cluster.common.tags import (
     NO_STORE_TAG,
     STORE_TAG,
     StoreTag,

@@ -6,7 +6,7 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.cluster.lan.tags import OLDEST_SUPPORTED_RELEASE, is_too_old
+from svcmesh.cluster.common.tags import OLDEST_SUPPORTED_RELEASE, is_too_old
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.diagnostics.redaction import redact_nodes

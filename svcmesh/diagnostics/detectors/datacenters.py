@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.cluster.lan.tags import wan_name
+from svcmesh.cluster.common.tags import wan_name
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Subject
 from svcmesh.diagnostics.redaction import format_names, redact_nodes

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.view.change_log import Change, ChangeKind
+from svcmesh.catalog.history.change_log import Change, ChangeKind
 from svcmesh.diagnostics.detectors.services import CAUSES_MAX, SILENT, CatalogProblems
 from svcmesh.diagnostics.lost_instances import Departed
 from svcmesh.diagnostics.outages import Unanswered

@@ -6,7 +6,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.view.change_log import Change
+from svcmesh.catalog.history.change_log import Change
 from svcmesh.diagnostics.detectors.name_causes import deregistration_cause, with_name_causes
 from svcmesh.diagnostics.detectors.routing import unanswered_problem
 from svcmesh.diagnostics.detectors.services import CAUSES_MAX, CatalogProblems

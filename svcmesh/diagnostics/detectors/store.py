@@ -7,8 +7,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.cluster.common.tags import SERVER_PORT_DEFAULT
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.cluster.lan.tags import SERVER_PORT_DEFAULT
 from svcmesh.diagnostics.problems import Cause, Problem, ProblemSource, Ref, Severity, Subject
 from svcmesh.diagnostics.redaction import redact_node, redact_nodes
 from svcmesh.store.server.mismatch_monitor import bootstrap_problem

@@ -9,9 +9,9 @@ from typing import Final
 
 import msgspec
 
-from svcmesh.catalog.view.change_log import Change, ChangeKind
+from svcmesh.catalog.history.change_log import Change, ChangeKind
+from svcmesh.catalog.history.versions import version_of
 from svcmesh.catalog.view.topics import service_topic
-from svcmesh.catalog.view.versions import version_of
 from svcmesh.catalog.view.view import CatalogView
 
 _NODE, _SERVICE = "n ", "s "

@@ -8,9 +8,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from svcmesh.catalog.history.change_entries import Change, ChangeKind, Subject, subject_of
+from svcmesh.catalog.history.flapping import CHANGES_MIN, QUIET_S
 from svcmesh.catalog.records import HealthStatus, is_maintenance
-from svcmesh.catalog.view.change_entries import Change, ChangeKind, Subject, subject_of
-from svcmesh.catalog.view.flapping import CHANGES_MIN, QUIET_S
 from svcmesh.diagnostics.history.grouping import GROUP_WINDOW_S, ChangeGroup, group_changes
 
 CHANGES_MAX: Final = 500

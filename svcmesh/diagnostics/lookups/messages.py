@@ -5,7 +5,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct
 
 from svcmesh.acl.rpc_methods import LenientNodeRpc
-from svcmesh.catalog.view.departures import Departure
+from svcmesh.catalog.history.departures import Departure
 from svcmesh.diagnostics.lookups.table import Text, Time
 
 FAILING_CLIENTS_MAX: Final = 10_000

@@ -7,8 +7,8 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from svcmesh.catalog.view.change_log import ChangeLog
-from svcmesh.catalog.view.departures import Departure
+from svcmesh.catalog.history.change_log import ChangeLog
+from svcmesh.catalog.history.departures import Departure
 from svcmesh.diagnostics.lookups.collector import AgentRows, LookupCollector, ReportsFullError
 from svcmesh.diagnostics.lookups.demand import find_asked_names
 from svcmesh.diagnostics.lookups.messages import (

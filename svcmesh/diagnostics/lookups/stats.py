@@ -12,9 +12,9 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from svcmesh.acl.authorizer import Authorizer
+from svcmesh.catalog.history.change_log import ChangeLog
+from svcmesh.catalog.history.departures import Departure
 from svcmesh.catalog.readiness import Readiness
-from svcmesh.catalog.view.change_log import ChangeLog
-from svcmesh.catalog.view.departures import Departure
 from svcmesh.config import AgentConfig
 from svcmesh.diagnostics.lookups.demand import find_asked_names
 from svcmesh.diagnostics.lookups.messages import (

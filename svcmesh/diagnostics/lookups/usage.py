@@ -13,8 +13,8 @@ from msgspec import Struct
 
 from dnsserver.directory.directory import SERVER_SERVICE
 from dnsserver.names import CONNECT
+from svcmesh.catalog.history.change_log import ChangeLog
 from svcmesh.catalog.records import PROXY_KIND, MeshServiceRecord
-from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.lookups.collector import AgentRows
 from svcmesh.diagnostics.lookups.demand import asking_until_utc, has_existed

@@ -9,9 +9,9 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.catalog.history.change_log import Change, ChangeKind, ChangeLog
+from svcmesh.catalog.history.edits import TAGS, VERSION, Edit, service_values, shorten
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.catalog.view.change_log import Change, ChangeKind, ChangeLog
-from svcmesh.catalog.view.edits import TAGS, VERSION, Edit, service_values, shorten
 from svcmesh.catalog.view.maintenance import is_in_maintenance
 from svcmesh.catalog.view.rows import CheckRow, NodeRow, ServiceRow
 from svcmesh.catalog.view.view import CatalogView

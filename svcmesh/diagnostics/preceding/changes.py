@@ -6,7 +6,7 @@ from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
-from svcmesh.catalog.view.edits import Edit
+from svcmesh.catalog.history.edits import Edit
 
 BEFORE_S: Final = 300.0
 AFTER_S: Final = 2.0

@@ -13,8 +13,8 @@ from typing import Final
 from msgspec import Struct
 
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.catalog.history.change_log import ChangeLog
 from svcmesh.catalog.view import topics
-from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.history.store_edits import StoreEdits
 from svcmesh.diagnostics.preceding.catalog import CatalogChanges

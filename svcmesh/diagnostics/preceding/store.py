@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final
 
-from svcmesh.catalog.view.edits import Edit
+from svcmesh.catalog.history.edits import Edit
 from svcmesh.diagnostics.preceding.changes import PrecedingChange, Proximity, Window
 from svcmesh.diagnostics.problems import Problem
 from svcmesh.services.definitions.config_entries import ALL

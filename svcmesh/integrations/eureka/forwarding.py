@@ -25,7 +25,7 @@ from dnsserver.wire.addresses import normalize_address
 from gossip.serf.events import MemberStatus
 from gossip.types import Address, MemberName
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.common.pool import GossipPool
 from svcmesh.config import AgentConfig
 from svcmesh.config.interfaces import host_addresses
 from svcmesh.config.net_settings import eureka_listeners

@@ -15,8 +15,8 @@ import orjson
 from msgspec import Struct
 from msgspec.structs import replace
 
+from svcmesh.catalog.history.change_log import ChangeLog
 from svcmesh.catalog.records import CheckRecord, HealthStatus, is_maintenance
-from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.topics import node_checks_topic, node_topic
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.errors import SvcmeshError

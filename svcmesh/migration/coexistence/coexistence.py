@@ -7,8 +7,8 @@ from random import Random
 from gossip.serf.events import Member, MemberStatus
 from svcmesh.acl.authorizer import Resource
 from svcmesh.acl.resolver import TokenSource
+from svcmesh.cluster.common.tags import is_consul_server
 from svcmesh.cluster.lan.lan import LanPool
-from svcmesh.cluster.lan.tags import is_consul_server
 from svcmesh.config import AgentConfig
 from svcmesh.config.settings.acl import AclConfig
 from svcmesh.diagnostics.detectors.store import ConsulOutage

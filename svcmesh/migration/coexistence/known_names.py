@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from svcmesh.acl.authorizer import Resource
-from svcmesh.catalog.view.change_log import ChangeKind, ChangeLog
+from svcmesh.catalog.history.change_log import ChangeKind, ChangeLog
 from svcmesh.catalog.view.view import CatalogView
 
 

@@ -8,9 +8,9 @@ from functools import partial
 from typing import Final
 
 from svcmesh.catalog.catalog import Catalog
+from svcmesh.cluster.common.tags import CUT_OFF_TAG
 from svcmesh.cluster.lan.events import UserEvents
 from svcmesh.cluster.lan.lan import LanPool
-from svcmesh.cluster.lan.tags import CUT_OFF_TAG
 from svcmesh.config import AgentConfig
 from svcmesh.diagnostics.detectors.host import FREE_BYTES_MIN, measure
 from svcmesh.errors import StorageError

@@ -4,8 +4,8 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from gossip.serf.events import Member, MemberStatus
+from svcmesh.cluster.common.tags import CLIENT_ROLE, is_consul_server
 from svcmesh.cluster.lan.servers import known_server
-from svcmesh.cluster.lan.tags import CLIENT_ROLE, is_consul_server
 from svcmesh.lib.phrases import join_truncated
 from svcmesh.store.cutover.cutover_state import CUTOVER_TAG
 from svcmesh.store.server.mismatch_monitor import bootstrap_problem

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from gossip.types import Peer
-from svcmesh.cluster.lan.peers import LAN_FILES, SavedPeers, pack_peers
+from svcmesh.cluster.common.peers import LAN_FILES, SavedPeers, pack_peers
 from svcmesh.errors import ConfigError
 from svcmesh.lib.disk.data_dir import DataDir, FileChanges
 from svcmesh.migration.host.consul_dir import NODE_ID, ConsulState, read_service

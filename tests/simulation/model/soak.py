@@ -20,7 +20,7 @@ SMALL_LIMITS = {
     "dnsserver.responder.responder": {"CACHE_BYTES_MAX": 16 * 1024},
     "svcmesh.api.common.foreign_indexes": {"ENTRIES_MAX": 50},
     "svcmesh.catalog.view.create_order": {"SERVICES_MAX": 50},
-    "svcmesh.catalog.view.departures": {"NAMES_MAX": 50},
+    "svcmesh.catalog.history.departures": {"NAMES_MAX": 50},
     "svcmesh.net.http.cache": {"CACHE_BYTES_MAX": 64 * 1024},
     "svcmesh.store.log.snapshots": {
         "SNAPSHOT_ENTRIES": 50,

@@ -9,7 +9,7 @@ from collections import Counter, defaultdict
 from contextlib import contextmanager
 from itertools import count
 
-from svcmesh.catalog.view.change_entries import START_S
+from svcmesh.catalog.history.change_entries import START_S
 
 WEB, SIDECAR = SERVICES = "web", "web-sidecar-proxy"
 LONG_S = int(START_S) + 10

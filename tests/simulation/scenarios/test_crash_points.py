@@ -8,7 +8,7 @@ import errno
 
 import pytest
 
-from svcmesh.cluster.lan.joining import SEARCH_S
+from svcmesh.cluster.common.joining import SEARCH_S
 from tests.simulation.model.records import (
     KINDS,
     PRESENT,

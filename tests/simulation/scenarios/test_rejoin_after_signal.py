@@ -7,7 +7,7 @@ import pytest
 
 from gossip.serf import members
 from gossip.serf.failed_peers import FailedPeers
-from svcmesh.cluster.lan.peers import LAN_FILES, unpack_peers
+from svcmesh.cluster.common.peers import LAN_FILES, unpack_peers
 
 slow = pytest.mark.slow
 ADVICE = "svcmesh join ADDRESS"

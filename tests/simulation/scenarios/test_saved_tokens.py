@@ -60,6 +60,8 @@ def test_deleted_token_is_denied_by_an_agent_that_learns_of_the_cutover_late(clu
     c1.kill()
     s1.delete(f"acl/token/{token['AccessorID']}")
     with monkeypatch.context() as starting:
-        starting.setattr("svcmesh.agent.acl.acl.AccessControl.is_consul_authoritative", True)
+        starting.setattr(
+            "svcmesh.agent.acl.access_control.AccessControl.is_consul_authoritative", True
+        )
         c1.start()
     assert c1.http(*LOOK_UP, token=token["SecretID"]).status == 403

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog import admission
-from svcmesh.cluster.lan.joining import SEARCH_S
+from svcmesh.cluster.common.joining import SEARCH_S
 from tests.simulation.clients import NXDOMAIN
 from tests.simulation.node import FAILED
 

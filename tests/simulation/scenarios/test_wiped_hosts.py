@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.agent.membership import readmission
 from svcmesh.agent.membership.joining import UNANSWERED_S
-from svcmesh.cluster.lan.joining import SEARCH_S
+from svcmesh.cluster.common.joining import SEARCH_S
 from tests.simulation.node import FAILED
 
 pytestmark = pytest.mark.slow

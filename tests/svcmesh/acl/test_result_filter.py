@@ -7,7 +7,7 @@ import pytest
 from svcmesh.acl.authorizer import AccessLevel, Authorizer, RequiredAccess, Resource
 from svcmesh.acl.denials import Denials, PermissiveAuthorizer
 from svcmesh.acl.result_filter import ResultFilter
-from svcmesh.catalog.view.change_log import Change, ChangeKind
+from svcmesh.catalog.history.change_log import Change, ChangeKind
 from svcmesh.routing.definition import parse_policy
 from tests.svcmesh.api.acl_fakes import rules
 

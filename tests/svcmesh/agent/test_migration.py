@@ -9,7 +9,7 @@ from gossip.serf.events import MemberStatus
 from svcmesh.agent.migration import MigrationRefusal, lacks_consul_servers
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.replica.repair.sync_stages import Sync
-from svcmesh.cluster.lan.tags import is_server
+from svcmesh.cluster.common.tags import is_server
 from svcmesh.config import load_config
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.api.fakes import member

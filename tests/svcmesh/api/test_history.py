@@ -6,9 +6,9 @@ import time
 import pytest
 
 from cli.commands.changes import describe_change
+from svcmesh.catalog.history.change_log import Change, ChangeKind
 from svcmesh.catalog.records import Kind, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
-from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.lib.golang.formats import format_rfc3339
 from svcmesh.store.results import NoLeaderError, StoreError
 from svcmesh.store.state import encode_command

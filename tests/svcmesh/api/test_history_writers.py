@@ -3,7 +3,7 @@
 import pytest
 
 from cli.commands.changes import report_lines
-from svcmesh.catalog.view.change_log import DETAILED, Change, ChangeKind
+from svcmesh.catalog.history.change_log import DETAILED, Change, ChangeKind
 from tests.support.builders import new_change_log
 from tests.svcmesh.agent.acl_server import ROOT, acl_server
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from svcmesh.api.common.hash_blocking import POLL_INTERVAL_S_MIN
 from svcmesh.api.problems import PROBLEMS_SHOWN
+from svcmesh.catalog.history.change_log import Change, ChangeKind
 from svcmesh.catalog.records import CheckRecord, Kind, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import (
     ExternalNode,
@@ -19,7 +20,6 @@ from svcmesh.catalog.replica.changes import (
     RecordChanged,
 )
 from svcmesh.catalog.replica.repair.peer_consistency import Version
-from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.consistency import NamedDifference, PeerReport

@@ -12,10 +12,10 @@ from svcmesh.acl.authorizer import AccessLevel, RequiredAccess, Resource
 from svcmesh.acl.denials import Denials
 from svcmesh.acl.reports import DenialReport
 from svcmesh.acl.resolver import UNKNOWN
+from svcmesh.catalog.history.change_log import Change, ChangeKind
 from svcmesh.catalog.records import Body, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
-from svcmesh.catalog.view.change_log import Change, ChangeKind
 from svcmesh.mesh.connection_stats import ConnectionStats
 from svcmesh.mesh.records import Intention
 from tests.support.stalls import max_lines_per_iteration

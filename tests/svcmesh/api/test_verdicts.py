@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from svcmesh.catalog.history.change_log import Change, ChangeKind
 from svcmesh.catalog.records import CheckRecord
 from svcmesh.catalog.replica.changes import ExternalNode
-from svcmesh.catalog.view.change_log import Change, ChangeKind
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as, external
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent

@@ -4,7 +4,7 @@ import pytest
 
 from svcmesh.acl.result_filter import ResultFilter
 from svcmesh.api.why_former import former_instances, former_json
-from svcmesh.catalog.view.change_log import Change, ChangeKind
+from svcmesh.catalog.history.change_log import Change, ChangeKind
 from svcmesh.lib.loop.steps import run_to_completion
 from tests.support.builders import new_change_log
 from tests.svcmesh.acl.authorizers import authorizer_of

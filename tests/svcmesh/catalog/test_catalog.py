@@ -10,6 +10,7 @@ import pytest
 from gossip.types import Address
 from svcmesh.catalog.catalog import SET_ASIDE_PAUSE_S, Catalog
 from svcmesh.catalog.external.journal_writer import FILE_NAME
+from svcmesh.catalog.history.change_entries import Delay
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.readiness import Doubt
 from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
@@ -28,7 +29,6 @@ from svcmesh.catalog.replica.changes import (
 from svcmesh.catalog.replica.entries import Origin, RecordKey
 from svcmesh.catalog.replica.messages import Summary
 from svcmesh.catalog.replica.repair.sync_stages import Sync
-from svcmesh.catalog.view.change_entries import Delay
 from svcmesh.errors import NameReservedError, StorageError
 from tests.support.virtual import in_virtual_time
 

@@ -3,11 +3,11 @@
 import pytest
 
 from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.history import change_log, departures
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import CheckRecord, Kind, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica import bodies
 from svcmesh.catalog.replica.bodies import decode_body_untrusted, encode_body
-from svcmesh.catalog.view import change_log, departures
 from tests.support.memory import retained_bytes
 
 NODE = LocalNode("n1", "a" * 8, "dc1", epoch=1, index_start=1, expects_peers=False)

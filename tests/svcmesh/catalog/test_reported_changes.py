@@ -1,9 +1,9 @@
 """Which catalog changes are reported in the change log."""
 
 from svcmesh.catalog.catalog import Catalog
+from svcmesh.catalog.history.change_log import ChangeKind
 from svcmesh.catalog.local_node import LocalNode
 from svcmesh.catalog.records import NodeRecord, ServiceRecord
-from svcmesh.catalog.view.change_log import ChangeKind
 
 LOCAL_ID = "aaaaaaaa-0000-4000-8000-000000000000"
 PEER_ID = "bbbbbbbb-0000-4000-8000-000000000000"

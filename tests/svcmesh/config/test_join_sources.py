@@ -68,7 +68,7 @@ def test_aws_without_botocore_names_the_extra(monkeypatch):
 
 def test_agent_does_not_import_botocore():
     script = (
-        "import sys; from svcmesh.cluster.lan.auto_join import parse_join_source;"
+        "import sys; from svcmesh.cluster.common.auto_join import parse_join_source;"
         f"parse_join_source({TAG!r}, at='retry_join'); print('botocore' in sys.modules)"
     )
     assert subprocess.check_output([sys.executable, "-c", script], text=True) == "False\n"

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 from dnsserver.wire.records import NXDOMAIN
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.catalog.history.change_log import Change, ChangeKind
+from svcmesh.catalog.history.departures import Departure
 from svcmesh.catalog.records import NODE_MAINTENANCE, CheckRecord, Kind, QueryRecord, ServiceRecord
 from svcmesh.catalog.replica.changes import ExternalNode, RecordChanged
-from svcmesh.catalog.view.change_log import Change, ChangeKind
-from svcmesh.catalog.view.departures import Departure
 from svcmesh.diagnostics.lookups.counts import Protocol
 from svcmesh.diagnostics.lookups.demand import asking_until_utc
 from svcmesh.diagnostics.lookups.messages import AskedName

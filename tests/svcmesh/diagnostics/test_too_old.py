@@ -8,8 +8,8 @@ import pytest
 from gossip.serf.events import MemberJoined, MemberStatus, MemberUpdated
 from gossip.types import Address
 from svcmesh import __version__
-from svcmesh.cluster.lan.pool_log import PoolLog
-from svcmesh.cluster.lan.tags import OLDEST_SUPPORTED_RELEASE, is_too_old
+from svcmesh.cluster.common.pool_log import PoolLog
+from svcmesh.cluster.common.tags import OLDEST_SUPPORTED_RELEASE, is_too_old
 from svcmesh.cluster.wan.health import DcHealth
 from svcmesh.diagnostics.findings import Facts
 from svcmesh.diagnostics.member_summary import MemberSummary

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from svcmesh.cluster.lan.tags import StoreTag
+from svcmesh.cluster.common.tags import StoreTag
 from svcmesh.store.state.cluster_version import LATEST
 from tests.support.builders import new_selected_cluster
 from tests.svcmesh.raft.checkers import check_linearizable

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from copy import deepcopy
 from random import Random
 
+from svcmesh.cluster.common.tags import StoreTag
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.raft.cluster_meta import NO_CLUSTER_ID, ClusterHeader, ClusterId, ClusterMeta
 from svcmesh.raft.effects import Send, SendSnapshot
 from svcmesh.raft.messages import AppendRequest, Message

@@ -2,8 +2,8 @@
 
 import pytest
 
+from svcmesh.catalog.history.departures import Departure
 from svcmesh.catalog.records import RoutingRecord, WeightedTarget
-from svcmesh.catalog.view.departures import Departure
 from svcmesh.routing.absence import best_known, local_targets
 
 

@@ -13,10 +13,10 @@ from dnslib.dns import EDNS0
 
 from dnsserver import DnsConfig, DnsCounters, Responder
 from dnsserver.responder.pending import LookUp
+from svcmesh.catalog.history.change_log import ChangeLog
 from svcmesh.catalog.records import Body, CheckRecord, Locality, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.changes import NodeBound, OwnNode, RecordChanged
-from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.cluster.wan.topology import DcPlace
 from svcmesh.routing.default import is_known_service

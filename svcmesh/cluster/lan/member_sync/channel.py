@@ -12,6 +12,7 @@ from typing import Final, cast
 
 from gossip.serf.events import Member, UserPayloadReceived
 from gossip.types import MemberName
+from svcmesh.cluster.common.pool import GossipPool
 from svcmesh.cluster.lan.member_sync.messages import (
     Envelope,
     Request,
@@ -19,7 +20,6 @@ from svcmesh.cluster.lan.member_sync.messages import (
     decode_untrusted,
     encode,
 )
-from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.lib.loop.callbacks import resolve_future
 
 logger = logging.getLogger("agent.serf")

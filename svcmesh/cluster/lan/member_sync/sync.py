@@ -15,7 +15,8 @@ from svcmesh.catalog.catalog import Catalog
 from svcmesh.catalog.confirmation.messages import MembersVersion
 from svcmesh.catalog.records import NodeId
 from svcmesh.catalog.replica.messages import Summary
-from svcmesh.cluster.lan.failed_members import FAILED_MAX
+from svcmesh.cluster.common.failed_members import FAILED_MAX
+from svcmesh.cluster.common.tags import runs_supported_release
 from svcmesh.cluster.lan.lan import LanPool
 from svcmesh.cluster.lan.member_sync.channel import Channel
 from svcmesh.cluster.lan.member_sync.differences import LastingDifferences
@@ -32,7 +33,6 @@ from svcmesh.cluster.lan.member_sync.messages import (
     Response,
 )
 from svcmesh.cluster.lan.servers import ServerLiveness, known_server
-from svcmesh.cluster.lan.tags import runs_supported_release
 from svcmesh.config import AgentConfig
 from svcmesh.lib.loop.events import is_set_within
 

@@ -22,9 +22,9 @@ import msgspec
 
 from gossip.serf.events import Member
 from gossip.types import MemberName, Peer
+from svcmesh.cluster.common.pool import GossipPool
+from svcmesh.cluster.common.tags import STORE_TAG, StoreTag, wan_name
 from svcmesh.cluster.lan.lan import LanPool
-from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.lan.tags import STORE_TAG, StoreTag, wan_name
 from svcmesh.cluster.wan.names.name_advice import describe_shared_name, describe_withheld_name
 from svcmesh.cluster.wan.names.name_claims import (
     Lineage,

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from gossip.serf.events import Member
 from gossip.types import Address
-from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.lan.tags import is_wan_member
+from svcmesh.cluster.common.pool import GossipPool
+from svcmesh.cluster.common.tags import is_wan_member
 from svcmesh.cluster.wan.names.name_advice import ADVICE
 from svcmesh.cluster.wan.names.name_claims import servers_of
 from svcmesh.cluster.wan.names.name_guard import REPEAT_LOG_S, NameGuard, lineage_of

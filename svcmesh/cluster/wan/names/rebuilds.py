@@ -13,7 +13,7 @@ from typing import Final
 
 from gossip.serf.events import Member, MemberStatus
 from svcmesh.catalog.view.view import CatalogView
-from svcmesh.cluster.lan.tags import is_server
+from svcmesh.cluster.common.tags import is_server
 from svcmesh.cluster.wan.names.name_claims import Lineage, servers_of
 from svcmesh.cluster.wan.topology import DATACENTERS_MAX, DcServer
 from svcmesh.lib.lineage import are_unrelated

@@ -10,8 +10,8 @@ import msgspec
 from msgspec import Meta, Struct
 
 from gossip.serf.events import Member, MemberStatus
-from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.lan.tags import is_consul_server
+from svcmesh.cluster.common.pool import GossipPool
+from svcmesh.cluster.common.tags import is_consul_server
 from svcmesh.cluster.wan.names.name_claims import SentLineage
 
 REFUSAL_NOTICE: Final = b"\x83"

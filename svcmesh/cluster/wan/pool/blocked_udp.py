@@ -7,7 +7,7 @@ from typing import Final
 from gossip.driver.diagnosis import PING_TIMEOUT_S
 from gossip.errors import StateError
 from gossip.types import Address, MemberName
-from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.common.pool import GossipPool
 from svcmesh.lib.phrases import join_truncated
 
 RETEST_S: Final = 10.0

@@ -9,7 +9,7 @@ from typing import Final
 
 from gossip.serf.events import Member, MemberStatus
 from gossip.types import MemberName
-from svcmesh.cluster.lan.tags import wan_join_target, wan_name
+from svcmesh.cluster.common.tags import wan_join_target, wan_name
 
 RETRY_S: Final = 30.0
 """The interval between attempts to join the same server."""

@@ -8,8 +8,8 @@ from typing import Final
 
 from gossip.serf.events import Member
 from gossip.types import Incarnation, Peer
-from svcmesh.cluster.lan.joining import STILL_PINGING
-from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.common.joining import STILL_PINGING
+from svcmesh.cluster.common.pool import GossipPool
 from svcmesh.lib.loop.bounded_dict import BoundedDict
 from svcmesh.lib.loop.tasks import BackgroundTasks
 

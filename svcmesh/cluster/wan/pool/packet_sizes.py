@@ -7,8 +7,8 @@ from typing import Final
 from gossip.driver.diagnosis import DATAGRAM_STEPS
 from gossip.errors import StateError
 from gossip.types import MemberName
-from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.lan.tags import wan_name
+from svcmesh.cluster.common.pool import GossipPool
+from svcmesh.cluster.common.tags import wan_name
 from svcmesh.cluster.wan.topology import DcServer, Topology
 from svcmesh.lib.loop.ticks import next_tick
 from svcmesh.net.rpc import RpcPool

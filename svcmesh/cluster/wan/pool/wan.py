@@ -29,16 +29,16 @@ from gossip.swim.effects import MessageDropped, StallNoticed
 from gossip.types import Address, MemberName
 from gossip.types import Peer as GossipPeer
 from svcmesh.catalog.catalog import Catalog
-from svcmesh.cluster.lan.cluster_selection import SelectedCluster
-from svcmesh.cluster.lan.join_rules import PoolKnowledge, PoolServers
-from svcmesh.cluster.lan.joining import Joiner
-from svcmesh.cluster.lan.keyring import PoolKeyring
+from svcmesh.cluster.common.cluster_selection import SelectedCluster
+from svcmesh.cluster.common.join_rules import PoolKnowledge, PoolServers
+from svcmesh.cluster.common.joining import Joiner
+from svcmesh.cluster.common.keyring import PoolKeyring
+from svcmesh.cluster.common.missing import MissingMembers
+from svcmesh.cluster.common.peers import WAN_FILES, PoolState
+from svcmesh.cluster.common.pool import GossipPool
+from svcmesh.cluster.common.pool_log import PoolLog
+from svcmesh.cluster.common.tags import WanAdmission, consul_wan_refusal, wan_name, wan_tags
 from svcmesh.cluster.lan.lan import DEAD_NODE_RECLAIM_S, LanPool, gossip_config
-from svcmesh.cluster.lan.missing import MissingMembers
-from svcmesh.cluster.lan.peers import WAN_FILES, PoolState
-from svcmesh.cluster.lan.pool import GossipPool
-from svcmesh.cluster.lan.pool_log import PoolLog
-from svcmesh.cluster.lan.tags import WanAdmission, consul_wan_refusal, wan_name, wan_tags
 from svcmesh.cluster.wan.distances import Distances, by_distance
 from svcmesh.cluster.wan.names.name_claims import Lineage
 from svcmesh.cluster.wan.names.name_guard import NameGuard, lineage_of

@@ -11,8 +11,8 @@ import pytest
 from gossip import JoinResult
 from svcmesh.agent.membership import joining
 from svcmesh.agent.membership.joining import Joining
+from svcmesh.cluster.common.pool import GossipPool
 from svcmesh.cluster.lan.lan import LanPool
-from svcmesh.cluster.lan.pool import GossipPool
 from svcmesh.config import load_config
 from tests.support.builders import new_joiner
 from tests.support.patience import until

@@ -25,7 +25,7 @@ from svcmesh.agent.membership.persistent_state import (
     reserve_indexes,
 )
 from svcmesh.catalog.view.index_range import RESERVED_MIN, first_index, reservation_at
-from svcmesh.cluster.lan.peers import LAN_FILES, SavedPeers, unpack_clocks, unpack_peers
+from svcmesh.cluster.common.peers import LAN_FILES, SavedPeers, unpack_clocks, unpack_peers
 from svcmesh.config import load_config
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir

@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
+from svcmesh.catalog.history.edits import service_edits
 from svcmesh.catalog.records import ServiceRecord
-from svcmesh.catalog.view.edits import service_edits
 from svcmesh.catalog.view.queries import QueryTable
 from tests.support.growth import FACTOR, RATIO_MAX, TRIALS, cpu_time_s
 from tests.svcmesh.queries.records import query_record

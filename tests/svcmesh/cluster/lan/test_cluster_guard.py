@@ -10,8 +10,8 @@ import pytest
 
 from gossip.serf.events import Member, MemberStatus
 from gossip.types import Address, Incarnation, MemberName
+from svcmesh.cluster.common.joining import SEARCH_S, STILL_SEARCHING
 from svcmesh.cluster.lan.cluster_guard import CLUSTER_IDS_MAX, JOIN_S, REPORT_S, ClusterGuard
-from svcmesh.cluster.lan.joining import SEARCH_S, STILL_SEARCHING
 from tests.support.virtual import in_virtual_time
 
 

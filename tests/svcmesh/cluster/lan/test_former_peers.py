@@ -7,8 +7,8 @@ import pytest
 from svcmesh.catalog.readiness import Doubt
 from svcmesh.catalog.replica.config import ReplicaConfig
 from svcmesh.catalog.replica.messages import Compare, SyncPhase
+from svcmesh.cluster.common.peers import LAN_FILES
 from svcmesh.cluster.lan.former_peers import MOVED_S
-from svcmesh.cluster.lan.peers import LAN_FILES
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.scripted_gossip import (
     FAILED,

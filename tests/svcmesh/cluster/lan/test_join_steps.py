@@ -9,9 +9,9 @@ import pytest
 from gossip import Address, Ending, JoinResult
 from gossip.types import Peer
 from svcmesh.agent.membership.joining import Joining
+from svcmesh.cluster.common.join_rules import FORMING_S
+from svcmesh.cluster.common.peers import LAN_FILES, REJOIN_ADVICE, SavedPeers, pack_peers
 from svcmesh.cluster.lan.former_peers import join_digest
-from svcmesh.cluster.lan.join_rules import FORMING_S
-from svcmesh.cluster.lan.peers import LAN_FILES, REJOIN_ADVICE, SavedPeers, pack_peers
 from svcmesh.errors import JoinError
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.scripted_gossip import (

@@ -16,7 +16,7 @@ from gossip.wire.messages import PushPullNode
 from gossip.wire.serf_values import encode_tags
 from svcmesh.catalog.replica.messages import Wants
 from svcmesh.catalog.replica.repair.sync_stages import Sync
-from svcmesh.cluster.lan.failed_members import FAILED_MAX
+from svcmesh.cluster.common.failed_members import FAILED_MAX
 from svcmesh.cluster.lan.member_sync.differences import SYNCS_MAX, LastingDifferences
 from svcmesh.cluster.lan.member_sync.messages import (
     BATCH_MAX,

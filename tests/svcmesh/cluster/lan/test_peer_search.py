@@ -7,9 +7,9 @@ import pytest
 
 from gossip.types import Address, Peer
 from svcmesh.catalog.replica.messages import SyncPhase
+from svcmesh.cluster.common.peers import LAN_FILES
 from svcmesh.cluster.lan.former_peers import RANDOM_PEER_S
 from svcmesh.cluster.lan.peer_search import search_order
-from svcmesh.cluster.lan.peers import LAN_FILES
 from tests.support.virtual import in_virtual_time
 from tests.svcmesh.cluster.scripted_gossip import LanAgent, client, peers_file
 

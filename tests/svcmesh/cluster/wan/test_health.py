@@ -10,7 +10,7 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from svcmesh.cluster.lan.pool import GossipPool
+from svcmesh.cluster.common.pool import GossipPool
 from svcmesh.cluster.wan.health import (
     TRIED_MAX,
     DcHealth,

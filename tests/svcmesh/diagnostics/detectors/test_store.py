@@ -4,8 +4,8 @@ import pytest
 
 from svcmesh.acl.authorizer import EVERYTHING, Authorizer
 from svcmesh.acl.result_filter import ResultFilter
+from svcmesh.cluster.common.tags import StoreTag
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.diagnostics.detectors.certificates import CertificateFacts
 from svcmesh.diagnostics.detectors.store import ConsulOutage, StoreFacts, store_problems
 from svcmesh.diagnostics.findings import Facts, problems_of

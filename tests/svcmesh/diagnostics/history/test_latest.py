@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from svcmesh.catalog.view.change_log import Change
+from svcmesh.catalog.history.change_log import Change
 from svcmesh.diagnostics.history.latest import CHANGES_MAX, latest_groups
 from svcmesh.lib.loop.time_slicing import run_sliced
 from tests.svcmesh.diagnostics.history.helpers import K, health

@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from svcmesh.catalog.history.change_log import ChangeKind
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Body, CheckRecord, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key
 from svcmesh.catalog.replica.changes import NodeBound, OwnNode, RecordChanged, ViewChange
 from svcmesh.catalog.replica.repair.sync_stages import Sync
-from svcmesh.catalog.view.change_log import ChangeKind
 from svcmesh.catalog.view.view import CatalogView
 from svcmesh.diagnostics.history import recorder
 from svcmesh.diagnostics.history.recorder import FILE, HistoryRecorder

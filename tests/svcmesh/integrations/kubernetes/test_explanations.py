@@ -1,6 +1,6 @@
 """`why`, `resolve` and the change history name the pod, since its node is only the publisher."""
 
-from svcmesh.catalog.view.change_log import Change, ChangeKind
+from svcmesh.catalog.history.change_log import Change, ChangeKind
 from svcmesh.diagnostics.history.grouping import group_changes
 from svcmesh.lib.loop.steps import run_to_completion
 from svcmesh.routing.reasons import check_reason

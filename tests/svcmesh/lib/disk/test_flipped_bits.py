@@ -8,8 +8,8 @@ import pytest
 from gossip import Keyring
 from svcmesh.acl import agent_tokens
 from svcmesh.acl.token_sync import NOTHING
-from svcmesh.cluster.lan.keyring import PoolKeyring
-from svcmesh.cluster.lan.peers import WAN_FILES
+from svcmesh.cluster.common.keyring import PoolKeyring
+from svcmesh.cluster.common.peers import WAN_FILES
 from svcmesh.config import load_config
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir

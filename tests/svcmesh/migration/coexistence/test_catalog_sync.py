@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from msgspec import structs
 
+from svcmesh.catalog.history.change_log import ChangeLog
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.catalog.view.change_log import ChangeLog
 from svcmesh.migration.coexistence import catalog_sync as module
 from svcmesh.migration.coexistence.catalog_sync import Agent, CatalogSyncer
 from svcmesh.services.checks.table import CheckState

@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock, MagicMock
 import msgspec
 import pytest
 
-from svcmesh.cluster.lan.tags import CUT_OFF_TAG
+from svcmesh.cluster.common.tags import CUT_OFF_TAG
 from svcmesh.config import load_config
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir

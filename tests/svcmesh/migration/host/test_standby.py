@@ -8,7 +8,7 @@ import pytest
 
 from gossip.types import Address, Peer
 from svcmesh.catalog.records import HealthStatus
-from svcmesh.cluster.lan.peers import LAN_FILES, SavedPeers, pack_peers, unpack_peers
+from svcmesh.cluster.common.peers import LAN_FILES, SavedPeers, pack_peers, unpack_peers
 from svcmesh.config import AgentConfig, load_config
 from svcmesh.errors import StorageError
 from svcmesh.lib.disk.data_dir import DataDir

@@ -1,7 +1,7 @@
 """The servers that an agent knows from gossip."""
 
+from svcmesh.cluster.common.tags import StoreTag
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.store.state.cluster_version import LATEST
 from tests.svcmesh.store.server.group import IDS
 

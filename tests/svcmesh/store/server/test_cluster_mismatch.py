@@ -2,7 +2,7 @@
 
 import pytest
 
-from svcmesh.cluster.lan.tags import StoreTag
+from svcmesh.cluster.common.tags import StoreTag
 from svcmesh.raft.cluster_meta import NO_CLUSTER_META, ClusterId, ClusterMeta
 from svcmesh.store.server.cluster_mismatch import (
     ClusterMismatch,

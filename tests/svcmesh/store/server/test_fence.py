@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from svcmesh.cluster.common.tags import StoreTag
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.net.rpc import RpcRefusedError
 from svcmesh.raft.cluster_meta import ClusterMeta
 from svcmesh.raft.types import Membership

@@ -6,8 +6,8 @@ from typing import cast
 
 import pytest
 
+from svcmesh.cluster.common.tags import StoreTag
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.net.rpc import RpcPool
 from svcmesh.raft.types import Membership, ServerId
 from svcmesh.store.server.consensus import Consensus

@@ -8,8 +8,8 @@ from typing import cast
 
 import pytest
 
+from svcmesh.cluster.common.tags import StoreTag
 from svcmesh.cluster.lan.servers import KnownServer, ServerLiveness
-from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.net.rpc import RpcPool, RpcRefusedError
 from svcmesh.raft.types import Membership
 from svcmesh.store.results import StoreError

@@ -2,7 +2,7 @@
 
 import pytest
 
-from svcmesh.cluster.lan.tags import StoreTag
+from svcmesh.cluster.common.tags import StoreTag
 from svcmesh.cluster.wan.names.name_claims import CLAIMS_MAX, NameClaims
 from svcmesh.cluster.wan.topology import DcServer
 

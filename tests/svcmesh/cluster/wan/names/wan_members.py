@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from gossip.types import Address
-from svcmesh.cluster.lan.tags import STORE_TAG, wan_tags
+from svcmesh.cluster.common.tags import STORE_TAG, wan_tags
 from svcmesh.cluster.wan.topology import wan_servers
 from tests.svcmesh.cluster.lan.fake_gossip import member
 

@@ -8,8 +8,8 @@ import pytest
 from gossip.types import Address, Peer
 from svcmesh.catalog.readiness import Contact, Readiness
 from svcmesh.catalog.replica.repair.sync_stages import Sync
-from svcmesh.cluster.lan.joining import JoinFailure
-from svcmesh.cluster.lan.tags import StoreTag
+from svcmesh.cluster.common.joining import JoinFailure
+from svcmesh.cluster.common.tags import StoreTag
 from svcmesh.cluster.wan.pool import wan
 from svcmesh.cluster.wan.pool.learning import ListWanPeers
 from svcmesh.cluster.wan.topology import DcServer

@@ -18,9 +18,9 @@ from gossip.swim.drops import TCP_PING_ONLY
 from gossip.swim.effects import MessageDropped
 from gossip.types import Address
 from svcmesh.catalog.replica.repair.sync_stages import Sync
+from svcmesh.cluster.common.peers import WAN_FILES
+from svcmesh.cluster.common.tags import StoreTag
 from svcmesh.cluster.lan.duplicate_ids import FILE, Identity
-from svcmesh.cluster.lan.peers import WAN_FILES
-from svcmesh.cluster.lan.tags import StoreTag
 from svcmesh.cluster.wan.names import name_guard
 from svcmesh.cluster.wan.names.name_guard import RECONNECT_S
 from svcmesh.cluster.wan.pool.blocked_udp import RETEST_S
