@@ -58,7 +58,7 @@ def add_routes(endpoints: Endpoints) -> None:
     )
     endpoints.add_diagnostic_read("/v1/internal/ui/nodes", nodes, CATALOG)
     endpoints.add_diagnostic_read("/v1/internal/ui/node/", node, ONE_NODE, "node name")
-    verdicts.add_routes(endpoints)
+    verdicts.add_route(endpoints)
     gateway = "/v1/internal/ui/gateway-services-nodes/"
     endpoints.add_read(gateway, gateway_services, SERVICE_READ, "gateway name")
 

@@ -37,7 +37,7 @@ REST_S_PER_SERVICE: Final = 0.0005
 _LABEL: Final = re.compile(r"[\w-]{1,63}", re.ASCII)
 
 
-def add_routes(endpoints: Endpoints) -> None:
+def add_route(endpoints: Endpoints) -> None:
     handler = with_hash_blocking(endpoints.reads, verdicts, rest_s=_rest_s)
     endpoints.add("GET", "/v1/internal/ui/verdicts", handler, CATALOG, DcForwarding.ANY)
 
