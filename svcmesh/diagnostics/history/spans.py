@@ -1,6 +1,7 @@
 """Arithmetic on periods of time."""
 
-from collections.abc import Iterable
+from bisect import bisect_left
+from collections.abc import Iterable, Sequence
 from itertools import accumulate
 
 Span = tuple[float, float]
@@ -16,6 +17,12 @@ def union(spans: Iterable[Span]) -> list[Span]:
         else:
             merged.append((start, end))
     return merged
+
+
+def covers(merged: Sequence[Span], at_utc: float) -> bool:
+    """Return whether a time is after the start of a span of a `union`, and not after its end."""
+    position = bisect_left(merged, at_utc, key=lambda span: span[1])
+    return position < len(merged) and merged[position][0] < at_utc
 
 
 def without(spans: Iterable[Span], holes: Iterable[Span]) -> list[Span]:
