@@ -12,6 +12,7 @@ from svcmesh.catalog.replica.changes import ExternalNode
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as, external
 from tests.svcmesh.api.client import serving
 from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.routing.fakes import set_policy
 
 VERDICTS, DOWNTIME = "/v1/internal/ui/verdicts", "/v1/agent/downtime"
 PATHS = [
@@ -67,6 +68,36 @@ async def test_healthy_service_is_hidden_if_the_token_for_dns_cannot_read_it():
     listed, _, _, one, *_ = await responses("all", [])
     assert {service["Status"] for service in listed["Services"]} == {"hidden"}
     assert "ACL token for DNS" in one["Instances"][0]["Exclusion"]
+
+
+async def verdicts_on(name, rules, *, registered=(), policy=""):
+    """Ask about a service with a token that has `rules`. DNS can read everything."""
+    tokens = Tokens({"asks": rules, "dns": "node:r:* service:r:*"})
+    agent = agent_with_acls(tokens, 'tokens { default = "dns" }')
+    async with serving(agent) as client:
+        await agent.acl_resolver.dns.refresh()
+        external(agent, "mine", *registered)
+        if policy:
+            set_policy(agent.view, policy, "secret=1")
+        return (await call_as(client, "asks", "GET", f"{VERDICTS}?service={name}")).json
+
+
+@pytest.mark.parametrize(("policy", "is_readable"), [("Web", True), ("web", False)])
+async def test_verdict_of_dns_needs_permission_to_read_the_routing_policy(policy, is_readable):
+    rules = "node:r:mine service:r:Web"
+    found = await verdicts_on("Web", rules, registered=["Web", "secret"], policy=policy)
+    (instance,) = found["Instances"]
+    assert ("Answered" in instance, "Exclusion" in instance) == (is_readable, is_readable)
+
+
+async def test_readable_service_without_instances_has_a_verdict():
+    found = await verdicts_on("web", "service:r:web")
+    assert (found["Service"]["InstanceCount"], found["Instances"]) == (0, [])
+
+
+async def test_readable_instance_is_found_under_a_spelling_that_the_token_cannot_read():
+    found = await verdicts_on("WEB", "node:r:mine service:r:web", registered=["web"])
+    assert [instance["ServiceID"] for instance in found["Instances"]] == ["web"]
 
 
 @pytest.mark.parametrize("path", [DOWNTIME, f"{VERDICTS}?service=web&node=n1"])
