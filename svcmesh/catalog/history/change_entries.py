@@ -45,6 +45,8 @@ class ChangeKind(StrEnum):
 
     It is used for comparisons (`diagnostics/history/inventory.py`) and not reported as a change.
     """
+    HOSTED = "hosted"
+    """An instance was on a host that failed. This is in the file, but not the log (`hosted.py`)."""
 
 
 class Delay(IntEnum):

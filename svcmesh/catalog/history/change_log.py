@@ -28,6 +28,7 @@ from svcmesh.catalog.history.change_entries import (
 )
 from svcmesh.catalog.history.departures import Departure, Departures, latest
 from svcmesh.catalog.history.flapping import FlapDetector
+from svcmesh.catalog.history.hosted import Hosted
 from svcmesh.catalog.history.spells import Spells
 from svcmesh.catalog.records import (
     HealthStatus,
@@ -78,6 +79,7 @@ class ChangeLog:
         self.unsteady = FlapDetector()
         """Tracks which checks are flapping."""
         self.spells = Spells()
+        self.hosted = Hosted()
         self._swept_utc = 0.0
         """Until when `spells` have been forgotten."""
         self.began_utc = started_utc

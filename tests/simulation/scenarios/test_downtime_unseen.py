@@ -88,6 +88,36 @@ def test_instance_shares_only_the_failures_of_its_host_while_it_is_there(cluster
     assert seconds["stays"] == pytest.approx(first_s + seconds["arrives"], abs=0.2)
 
 
+@pytest.mark.slow
+def test_instance_that_is_removed_unseen_keeps_the_failures_of_its_host(cluster):
+    _, c1, c2 = cluster.start("s1 c1 c2")
+
+    def crash():
+        """Return how long the host has been down in all."""
+        c1.kill()
+        cluster.advance(25)
+        c1.start()
+        cluster.advance(15)
+        return chart(c2, "stays")["Seconds"]
+
+    for name in "stays", "logged":
+        c1.register(name, 80, Check=None)
+    before_s = crash()
+    c2.stop()
+    c1.register("unlogged", 80, Check=None)
+    c2.start()
+    cluster.advance(5)
+    during_s = crash()
+    c2.kill()
+    for name in "logged", "unlogged":
+        c1.put(f"agent/service/deregister/{name}")
+    c2.start()
+    cluster.advance(5)
+    assert 0 < before_s < during_s < crash()
+    assert chart(c2, "logged")["Seconds"] == during_s
+    assert chart(c2, "unlogged")["Seconds"] == pytest.approx(during_s - before_s, abs=0.2)
+
+
 def test_removal_of_a_failing_check_is_the_latest_change_only_if_its_instance_stays(cluster):
     (s1,) = cluster.start("s1")
     for name, end in ("web", "check/deregister/service:web"), ("db", "service/deregister/db"):

@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from svcmesh.catalog.history.change_log import ChangeKind
+from svcmesh.catalog.history.hosted import HOSTED_MAX
 from svcmesh.catalog.readiness import Readiness
 from svcmesh.catalog.records import Body, CheckRecord, NodeId, NodeRecord, ServiceRecord
 from svcmesh.catalog.replica.bodies import body_key
@@ -127,3 +128,22 @@ async def test_host_suspension_is_recorded_as_downtime(monkeypatch: pytest.Monke
     await run.recorder.close()
     (away, *_) = [one for one in run.log.latest() if one.what is ChangeKind.AWAY]
     assert round(away.at_utc - away.first_utc) == 3600
+
+
+@pytest.mark.parametrize("is_rewritten", [False, True])
+async def test_instances_of_a_failed_host_are_saved_up_to_a_limit_and_stay_out_of_the_log(
+    tmp_path: Path, is_rewritten: bool
+) -> None:
+    first = await started_run(tmp_path)
+    for number in range(HOSTED_MAX + 1):
+        first.put(N2, replace(WEB, id=f"web-{number}"), is_synced=False)
+    first.put(N1, WEB, is_synced=False)
+    first.put(N1, FAILING)
+    first.put(N2, CheckRecord("disk", "disk", "critical", "full"))
+    if is_rewritten:
+        (tmp_path / FILE).unlink()
+    await first.recorder.close()
+
+    log = Run(tmp_path).log
+    assert [one.node for one in log.hosted.records()] == ["n2"] * HOSTED_MAX
+    assert ChangeKind.HOSTED not in {one.what for _, one in log.after(0)}
