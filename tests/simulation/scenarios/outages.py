@@ -16,8 +16,13 @@ def outages(node, state="outage"):
     counted = [one for one in gauges if one["Labels"].get("severity") == state]
     total = sum(one["Value"] for one in counted if one["Labels"]["subject"] != "store")
     # A client with a live server leaves the catalog's problems to that server.
-    assert total == (len(names) if node.is_server else 0)
+    assert total == (0 if not node.is_server and has_live_server(node) else len(names))
     return names
+
+
+def has_live_server(node):
+    members = node.get("agent/members")
+    return any(one["Tags"]["role"] == "consul" and one["Status"] == 1 for one in members)
 
 
 def withdrawn(node):
