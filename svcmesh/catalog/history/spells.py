@@ -124,6 +124,9 @@ class Spells:
         self.successions.forget(until_utc, timelines.of)
         self.away = [one for one in self.away if one.at_utc > until_utc]
         self._starting = {name: one for name, one in self._starting.items() if timelines.of(one)}
+        for place, removal in [*self._removals.items()]:
+            if removal.at_utc <= until_utc and not timelines.of(place):
+                del self._removals[place]
 
     def _begin(self, change: Change, status: str, began_utc: float, number: int) -> Spell:
         check_id = change.check_id or _CRASH
