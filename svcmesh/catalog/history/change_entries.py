@@ -134,7 +134,7 @@ class Change(Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def may_be_starting(self) -> bool:
-        """Whether a check was critical before this agent saw it run or pass (`spells.py`)."""
+        """Whether a check was critical before this agent saw it run or pass."""
         is_critical = self.new == HealthStatus.CRITICAL and not is_maintenance(self.check_id)
         return bool(self.check_id) and is_critical and (self.is_starting or not self.is_new)
 
@@ -151,8 +151,11 @@ class Change(Struct, frozen=True, array_like=True, gc=False):
 
 Subject = tuple[str, str, str]
 """What a change applies to: the node ID or name, a letter for the type, and the object's ID."""
-Place = tuple[str, str]
-"""A node's ID, or its name if it is external, and a service ID, which is empty for the node."""
+InstanceKey = tuple[str, str]
+"""Identifies an instance by its node's ID (or name, if external) and its service ID.
+
+With an empty service ID, it identifies the node itself.
+"""
 
 
 def node_key(owner: Owner) -> str:
@@ -165,7 +168,7 @@ def subject_at(owner: Owner, letter: str, id_: str) -> Subject:
     return node_key(owner), letter, id_
 
 
-def place_of(change: Change) -> Place:
+def instance_key(change: Change) -> InstanceKey:
     return change.node_id or change.node.lower(), change.service_id
 
 

@@ -19,7 +19,7 @@ from svcmesh.catalog.history.change_entries import (
     Change,
     ChangeKind,
     Delay,
-    Place,
+    InstanceKey,
     Subject,
     can_merge,
     merged,
@@ -27,9 +27,9 @@ from svcmesh.catalog.history.change_entries import (
     subject_of,
 )
 from svcmesh.catalog.history.departures import Departure, Departures, latest
+from svcmesh.catalog.history.failure_periods import FailurePeriods
 from svcmesh.catalog.history.flapping import FlapDetector
 from svcmesh.catalog.history.hosted import Hosted
-from svcmesh.catalog.history.spells import Spells
 from svcmesh.catalog.records import (
     HealthStatus,
 )
@@ -78,10 +78,10 @@ class ChangeLog:
         """Subjects with enough entries for `settle` to merge."""
         self.unsteady = FlapDetector()
         """Tracks which checks are flapping."""
-        self.spells = Spells()
+        self.failure_periods = FailurePeriods()
         self.hosted = Hosted()
         self._swept_utc = 0.0
-        """Until when `spells` have been forgotten."""
+        """Until when `failure_periods` have been forgotten."""
         self.began_utc = started_utc
         """When the earliest run whose changes are in the log started."""
         self.gap_began_utc = 0.0
@@ -110,10 +110,10 @@ class ChangeLog:
     def latest(self, *, now_utc: float = inf) -> Iterator[Change]:
         """Iterate over the reportable changes, newest first. The log may change meanwhile.
 
-        `Spells.judged` describes `now_utc`.
+        `FailurePeriods.judged` describes `now_utc`.
         """
         entries = zip([*reversed(self._changes)], [*reversed(self._changes.values())], strict=True)
-        judged = (self.spells.judged(*entry, now_utc=now_utc) for entry in entries)
+        judged = (self.failure_periods.judged(*entry, now_utc=now_utc) for entry in entries)
         return (change for change in judged if change.is_new)
 
     def of(self, owner: Owner, check_id: str) -> Iterator[Change]:
@@ -132,9 +132,9 @@ class ChangeLog:
             found = (self._changes[number] for number in self._by_subject.get(subject, ()))
             yield [change for change in found if change.service.lower() == name]
 
-    def of_instance(self, place: Place, service: str) -> list[Change]:
+    def of_instance(self, key: InstanceKey, service: str) -> list[Change]:
         """Return one instance's part of `of_service`."""
-        numbers = self._by_subject.get((place[0], "s", place[1]), ())
+        numbers = self._by_subject.get((key[0], "s", key[1]), ())
         found = (self._changes[number] for number in numbers)
         return [change for change in found if change.service.lower() == service.lower()]
 
@@ -269,7 +269,7 @@ class ChangeLog:
         self._changes[self.last_number] = change
         subject = subject_of(change)
         numbers = self._by_subject.setdefault(subject, [])
-        self.spells.add(self.last_number, change)
+        self.failure_periods.add(self.last_number, change)
         numbers.append(self.last_number)
         if subject[1] == "s":
             self._by_service.setdefault(change.service.lower(), {})[subject] = None
@@ -300,7 +300,7 @@ class ChangeLog:
         number = self._by_subject[subject][-1]
         self._changes[number] = change
         if change.check_id:
-            self.spells.add(number, change)
+            self.failure_periods.add(number, change)
 
     def correct_departure(self, subject: Subject, change: Change) -> None:
         """Replace an instance's latest entry with one that gives another reason for its removal."""
@@ -379,7 +379,7 @@ class ChangeLog:
                 self._unindex(change.service.lower(), subject)
         if len(numbers) >= SPARE or self._forgotten_utc > self._swept_utc + HOUR_S:
             self._swept_utc = self._forgotten_utc
-            self.spells.forget(self._forgotten_utc)
+            self.failure_periods.forget(self._forgotten_utc)
 
     def _unindex(self, service: str, subject: Subject) -> None:
         """Remove an instance from its service's index, unless it still has entries there."""
@@ -396,10 +396,12 @@ class ChangeLog:
             change = self._changes[number]
             before = self._changes[retained[-1]] if retained else None
             if before is not None and number <= through and can_merge(before, change):
-                critical_s = self.spells.critical_s(change, before.at_utc, change.first_utc)
+                critical_s = self.failure_periods.critical_s(
+                    change, before.at_utc, change.first_utc
+                )
                 both = merged(before, change, critical_s)
                 pair = (retained[-1], before), (number, change)
-                is_new = any(self.spells.judged(*entry).is_new for entry in pair)
+                is_new = any(self.failure_periods.judged(*entry).is_new for entry in pair)
                 del self._changes[retained.pop()]
                 self._changes[number] = replace(both, is_new=is_new)
             retained.append(number)

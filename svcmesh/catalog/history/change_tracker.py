@@ -28,8 +28,8 @@ from svcmesh.catalog.history.edits import (
     service_edits,
 )
 from svcmesh.catalog.history.interruptions import ON_TIME, Arrival
+from svcmesh.catalog.history.pending_checks import has_not_run, was_reset
 from svcmesh.catalog.history.removals import Removals, is_probe
-from svcmesh.catalog.history.unrun import has_not_run, was_reset
 from svcmesh.catalog.history.versions import version_of
 from svcmesh.catalog.records import (
     CheckRecord,
@@ -85,7 +85,7 @@ class ChangeTracker:
         """Node names by ID, needed because `NodeUnbound` has only the ID."""
         self._found_failed: set[str] = set()
         """The nodes that were already failed when they were added, and whose records are old."""
-        self._unrun: dict[Subject, str] = {}
+        self._pending: dict[Subject, str] = {}
         """Checks that are critical only because they have not run yet, with their previous status
         if known. They are not reported until they have a result.
         """
@@ -309,14 +309,14 @@ class ChangeTracker:
                 lost_tags=_lost_tags(old, None),
                 served_id=entry.served_id,
             )
-            self._log.add(self.removals.infer(left, change.owner, ignored=self._unrun))
+            self._log.add(self.removals.infer(left, change.owner, ignored=self._pending))
             # The former service's values may be hidden from this service's readers.
             entry = replace(entry, old=entry.new, text="name", edits=(), lost_tags=())
         elif new is None:
             entry = self.removals.explain(entry, change)
         elif entry.lost_tags:
             # A new definition can bring new checks, which are critical until they have run.
-            entry = self.removals.explain_lost_tags(entry, change.owner, self._unrun)
+            entry = self.removals.explain_lost_tags(entry, change.owner, self._pending)
         self._log.add(entry)
 
     def _mark_starting(self, owner: Owner, service_id: str) -> None:
@@ -377,7 +377,7 @@ class ChangeTracker:
         old, owner, is_gone = change.old, change.owner, change.new is None
         before = old.status if isinstance(old, CheckRecord) else ""
         after = "" if is_gone else check.status
-        if before == after and not self._unrun:
+        if before == after and not self._pending:
             return
         subject, is_new, was_present = subject_at(owner, "c", check.id), is_synced, False
         last = self._log.last(subject)
@@ -385,7 +385,7 @@ class ChangeTracker:
         is_starting = was_starting and after in (HealthStatus.CRITICAL, "")
         has_started = was_starting and after == HealthStatus.PASSING
         if is_gone:
-            self._unrun.pop(subject, None)
+            self._pending.pop(subject, None)
             if before == HealthStatus.PASSING and (last is None or not last.new):
                 return  # The check has no history to end.
             if before == HealthStatus.CRITICAL:
@@ -393,11 +393,11 @@ class ChangeTracker:
             # The service's deregistration is logged instead. Ending maintenance is a recovery.
             is_new = is_synced and is_maintenance(check.id)
             after = HealthStatus.PASSING if is_maintenance(check.id) else ""
-        elif subject in self._unrun:
+        elif subject in self._pending:
             if before == after and has_not_run(check):
                 return
             # This is the check's first result.
-            before = self._unrun.pop(subject)
+            before = self._pending.pop(subject)
             if before == after:
                 if last is not None and last.new == after:
                     return
@@ -407,7 +407,7 @@ class ChangeTracker:
             # Most checks pass from the start, which is not worth logging.
             return
         elif before == HealthStatus.PASSING and self._was_reset(owner, check):
-            self._unrun[subject], before, is_new = before, "", False
+            self._pending[subject], before, is_new = before, "", False
         elif not before:
             was_present = not is_synced
             known = self._known_status(subject) if was_present else ""
@@ -418,7 +418,7 @@ class ChangeTracker:
                     else self._is_new_instance(owner, check.service_id, at_utc)
                 )
             if after == HealthStatus.CRITICAL and has_not_run(check):
-                self._unrun[subject] = known
+                self._pending[subject] = known
                 is_new = False
             elif was_present:
                 before, is_new = known, self._log.is_continued
@@ -459,7 +459,7 @@ class ChangeTracker:
 
     def _was_reset(self, owner: Owner, check: CheckRecord) -> bool:
         node = self._view.node(self._name(owner))
-        return was_reset(check, node, lambda id_: subject_at(owner, "c", id_) in self._unrun)
+        return was_reset(check, node, lambda id_: subject_at(owner, "c", id_) in self._pending)
 
     def _known_status(self, subject: Subject) -> str:
         """Return a check's last recorded status, including earlier runs, or "" if it has none."""

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final
 
-from svcmesh.catalog.history.change_entries import Change, ChangeKind, Place, place_of
+from svcmesh.catalog.history.change_entries import Change, ChangeKind, InstanceKey, instance_key
 from svcmesh.catalog.records import HealthStatus, is_maintenance
 from svcmesh.catalog.view.rows import NodeRow
 from svcmesh.lib.loop.bounded_dict import BoundedDict
@@ -22,18 +22,18 @@ class Hosted:
     """One `ChangeKind.HOSTED` record for each instance."""
 
     def __init__(self) -> None:
-        self._records: BoundedDict[tuple[Place, str], Change] = BoundedDict(HOSTED_MAX)
+        self._records: BoundedDict[tuple[InstanceKey, str], Change] = BoundedDict(HOSTED_MAX)
 
     def records(self) -> list[Change]:
         return [*self._records.values()]
 
-    def times(self, place: Place, service: str) -> tuple[float, ...]:
+    def times(self, key: InstanceKey, service: str) -> tuple[float, ...]:
         """Return when an instance was first and last found on its host, or () if it never was."""
-        found = self._records.get((place, service))
+        found = self._records.get((key, service))
         return (found.first_utc, found.at_utc) if found else ()
 
     def add(self, record: Change) -> None:
-        self._records[place_of(record), record.service] = record
+        self._records[instance_key(record), record.service] = record
 
     def note(
         self, changes: Iterable[Change], node_of: Callable[[Change], NodeRow | None]
@@ -42,7 +42,7 @@ class Hosted:
 
         Return the new records.
         """
-        latest = {place_of(one): one for one in changes if _fails_or_recovers_host(one)}
+        latest = {instance_key(one): one for one in changes if _fails_or_recovers_host(one)}
         records = (
             self._record(change, row.record.name, row.record.id)
             for change in latest.values()
@@ -55,7 +55,7 @@ class Hosted:
         return found
 
     def _record(self, change: Change, service: str, service_id: str) -> Change:
-        known = self.times((place_of(change)[0], service_id), service)
+        known = self.times((instance_key(change)[0], service_id), service)
         return Change(
             change.at_utc,
             ChangeKind.HOSTED,

@@ -1,6 +1,7 @@
-"""Stores the spells of each instance and node. `spells.py` has their rules. No I/O.
+"""Stores the failure periods of each instance and node. No I/O.
 
-A full history can have 20,000 instances with a spell each, so an instance has only one tuple.
+`failure_periods.py` has their rules. A full history can have 20,000 instances with a period each,
+so an instance has only one tuple.
 """
 
 from collections.abc import Iterable, Iterator
@@ -10,31 +11,31 @@ from typing import Final
 
 from msgspec import Struct
 
-from svcmesh.catalog.history.change_entries import HOUR_S, Place
+from svcmesh.catalog.history.change_entries import HOUR_S, InstanceKey
 
 EXACT_MIN, EXACT_MAX = 12, 64
-"""How many of a check's latest spells keep their times. Older ones become a total per hour."""
+"""How many of a check's latest periods keep their times. Older ones become a total per hour."""
 EXACT_IN_ALL: Final = 8000
 """Between those bounds, the instances and nodes share this number."""
 
 
 class End(Enum):
-    """How a spell ended."""
+    """How a failure period ended."""
 
     STATUS = auto()
-    """The check got another status. This is also the value while the spell lasts."""
+    """The check got another status. This is also the value while the period lasts."""
     UNSEEN = auto()
-    """The spell ended while this agent was down, so its length is an upper limit."""
+    """The period ended while this agent was down, so its length is an upper limit."""
     REMOVED = auto()
     """The check was removed, and its instance or node stayed."""
     LEFT = auto()
     """The check was removed with its instance or node."""
     UNRESOLVED = auto()
-    """Like `LEFT`, but the instance had failed, so a successor can continue the spell."""
+    """Like `LEFT`, but the instance had failed, so a successor can continue the period."""
 
 
-class Spell(Struct, eq=False, gc=False):
-    """A period in which a check had one status other than passing."""
+class FailurePeriod(Struct, eq=False, gc=False):
+    """The time during which a check had one status other than passing."""
 
     check_id: str
     status: str
@@ -59,54 +60,54 @@ class Spell(Struct, eq=False, gc=False):
 
 
 class Timelines:
-    """The spells of all checks. Those of one check are in order."""
+    """The periods of all checks. Those of one check are in order."""
 
     def __init__(self) -> None:
-        self._by_node: dict[str, dict[str, tuple[Spell, ...]]] = {}
-        self._place_count = 0
+        self._by_node: dict[str, dict[str, tuple[FailurePeriod, ...]]] = {}
+        self._key_count = 0
 
-    def places(self) -> Iterator[Place]:
-        """Iterate over the instances and nodes that have spells. They may change meanwhile."""
+    def instance_keys(self) -> Iterator[InstanceKey]:
+        """Iterate over the instances and nodes that have periods. They may change meanwhile."""
         for node, timelines in [*self._by_node.items()]:
             for service_id in [*timelines]:
                 yield node, service_id
 
-    def of(self, place: Place) -> tuple[Spell, ...]:
-        timelines = self._by_node.get(place[0])
-        return timelines.get(place[1], ()) if timelines else ()
+    def of(self, key: InstanceKey) -> tuple[FailurePeriod, ...]:
+        timelines = self._by_node.get(key[0])
+        return timelines.get(key[1], ()) if timelines else ()
 
-    def of_check(self, place: Place, check_id: str) -> list[Spell]:
-        return [one for one in self.of(place) if one.check_id == check_id]
+    def of_check(self, key: InstanceKey, check_id: str) -> list[FailurePeriod]:
+        return [one for one in self.of(key) if one.check_id == check_id]
 
-    def latest(self, place: Place, check_id: str) -> Spell | None:
-        return next((one for one in reversed(self.of(place)) if one.check_id == check_id), None)
+    def latest(self, key: InstanceKey, check_id: str) -> FailurePeriod | None:
+        return next((one for one in reversed(self.of(key)) if one.check_id == check_id), None)
 
-    def append(self, place: Place, spell: Spell) -> None:
-        exact = min(max(EXACT_IN_ALL // (self._place_count + 1), EXACT_MIN), EXACT_MAX)
-        spells = self.of(place)
-        if len(spells) >= 2 * exact and len(spells) % exact == 0:
-            checks = (self.of_check(place, each) for each in {one.check_id for one in spells})
+    def append(self, key: InstanceKey, period: FailurePeriod) -> None:
+        exact = min(max(EXACT_IN_ALL // (self._key_count + 1), EXACT_MIN), EXACT_MAX)
+        periods = self.of(key)
+        if len(periods) >= 2 * exact and len(periods) % exact == 0:
+            checks = (self.of_check(key, each) for each in {one.check_id for one in periods})
             merged = {one for of_check in checks for one in _merge_by_hour(of_check[:-exact])}
-            spells = tuple(one for one in spells if one not in merged)
-        self.replace(place, (*spells, spell))
+            periods = tuple(one for one in periods if one not in merged)
+        self.replace(key, (*periods, period))
 
-    def replace(self, place: Place, spells: Iterable[Spell]) -> None:
-        node, service_id = place
+    def replace(self, key: InstanceKey, periods: Iterable[FailurePeriod]) -> None:
+        node, service_id = key
         timelines = self._by_node.setdefault(node, {})
-        self._place_count -= service_id in timelines
-        if kept := tuple(spells):
+        self._key_count -= service_id in timelines
+        if kept := tuple(periods):
             timelines[service_id] = kept
-            self._place_count += 1
+            self._key_count += 1
         else:
             timelines.pop(service_id, None)
         if not timelines:
             del self._by_node[node]
 
 
-def _merge_by_hour(spells: Iterable[Spell]) -> Iterator[Spell]:
-    """Add each spell's length to the first with its hour, status and service, and yield it."""
-    totals: dict[tuple[float, str, str], Spell] = {}
-    for one in spells:
+def _merge_by_hour(periods: Iterable[FailurePeriod]) -> Iterator[FailurePeriod]:
+    """Add each period's length to the first with its hour, status and service, and yield it."""
+    totals: dict[tuple[float, str, str], FailurePeriod] = {}
+    for one in periods:
         total = totals.setdefault((one.began_utc // HOUR_S, one.status, one.service), one)
         if total is not one:
             total.ended_utc += one.ended_utc - one.began_utc

@@ -17,7 +17,7 @@ LONG_S = int(START_S) + 10
 
 
 class Slot:
-    """A place for one instance of a service at a time. DNS tells the slots apart by their ports."""
+    """Holds one instance of a service at a time. DNS tells the slots apart by their ports."""
 
     def __init__(self, service, port):
         self.service, self.port = service, port

@@ -18,8 +18,8 @@ from svcmesh.catalog.replica.changes import (
 from tests.svcmesh.catalog.view.nodes import check, node, put, view_with
 
 WEB, DB = ServiceRecord("web", "Web", tags=("blue",)), ExternalNode("db")
-PASSING, UNRUN = check("passing", "web"), check("critical", "web")
-FAILING = replace(UNRUN, output="refused", deregister_after_s=60)
+PASSING, PENDING = check("passing", "web"), check("critical", "web")
+FAILING = replace(PENDING, output="refused", deregister_after_s=60)
 JOINED, LEFT = NodeBound("a", "a", is_alive=True), NodeUnbound("a")
 DOWN, UP = (NodeHealthChanged("a", is_alive) for is_alive in (False, True))
 

@@ -36,7 +36,7 @@ N1 = OwnNode(NodeId("id-1"))
 WEB = ServiceRecord("web-1", "web", port=80)
 PASSING = CheckRecord("c", "HTTP", "passing", service_id="web-1", service_name="web")
 CRITICAL = replace(PASSING, status="critical", output="refused")
-UNRUN = replace(PASSING, status="critical")
+PENDING = replace(PASSING, status="critical")
 
 
 def log_of(
@@ -116,16 +116,16 @@ def test_check_is_reported_only_when_its_status_changes() -> None:
 
 def test_check_that_has_not_run_is_not_reported() -> None:
     log = log_of(
-        of_check(None, UNRUN),
-        of_check(UNRUN, PASSING),
-        of_check(PASSING, UNRUN),
-        of_check(UNRUN, PASSING),
+        of_check(None, PENDING),
+        of_check(PENDING, PASSING),
+        of_check(PASSING, PENDING),
+        of_check(PENDING, PASSING),
     )
     assert reported(log) == ["health n1 web passing critical", "health n1 web critical passing"]
 
 
 def test_check_that_fails_its_first_run_is_reported() -> None:
-    log = log_of(of_check(None, UNRUN), of_check(UNRUN, CRITICAL), of_check(CRITICAL, PASSING))
+    log = log_of(of_check(None, PENDING), of_check(PENDING, CRITICAL), of_check(CRITICAL, PASSING))
     assert reported(log) == ["health n1 web critical refused", "health n1 web critical passing"]
 
 

@@ -23,7 +23,7 @@ from tests.svcmesh.catalog.history.history import (
     JOINED,
     LEFT,
     PASSING,
-    UNRUN,
+    PENDING,
     UP,
     WEB,
     History,
@@ -116,7 +116,7 @@ def test_agent_states_a_failure_only_outside_maintenance(before, service_id, cra
     assert removals.own_failure(service_id, crash, now_utc=history.now_utc) == stated
 
 
-@pytest.mark.parametrize(("result", "has_failed"), [(UNRUN, False), (FAILING, True)])
+@pytest.mark.parametrize(("result", "has_failed"), [(PENDING, False), (FAILING, True)])
 @pytest.mark.parametrize(("name", "is_renamed"), [("WEB", False), ("api", True)])
 def test_redefined_instance_leaves_its_former_names(name, is_renamed, result, has_failed):
     log = History(put(result), put(replace(WEB, name=name, tags=()))).log
@@ -159,8 +159,8 @@ def test_check_of_a_sidecar_fails_as_planned_during_the_maintenance_of_its_insta
         ([put(maintenance("web")), put(PASSING), put(WEB)], False),
         ([put(WEB), REPLICATION_S, put(FAILING), delete(WEB)], False),
         ([put(WEB), REPLICATION_S + 1, put(FAILING), delete(WEB)], True),
-        ([put(WEB), put(UNRUN), put(FAILING), LEFT, delete(WEB)], False),
-        ([put(WEB), put(UNRUN), put(PASSING), put(FAILING), delete(WEB)], True),
+        ([put(WEB), put(PENDING), put(FAILING), LEFT, delete(WEB)], False),
+        ([put(WEB), put(PENDING), put(PASSING), put(FAILING), delete(WEB)], True),
         ([put(WEB), 60, put(replace(WEB, port=1)), put(FAILING), delete(WEB)], True),
         ([put(PASSING), put(FAILING), put(WEB), delete(WEB)], True),
     ],
@@ -173,8 +173,8 @@ def test_instance_has_answered_unless_it_was_critical_from_the_start(steps, has_
     ("steps", "reported"),
     [
         ([JOINED, put(replace(WEB, create_index=7)), put(node("a", id="new"))], []),
-        ([put(UNRUN), put(replace(UNRUN, notes="new"))], ["health >critical"]),
-        ([put(UNRUN), put(PASSING)], []),
+        ([put(PENDING), put(replace(PENDING, notes="new"))], ["health >critical"]),
+        ([put(PENDING), put(PASSING)], []),
         ([delete(WEB), put(WEB), put(FAILING), put(PASSING)], ["deregistered", "registered"]),
         ([put(PASSING), put(replace(PASSING, interval="1s"))], ["redefined"]),
         ([put(check("passing")), put(check("passing", timeout="1s"))], ["node redefined"]),
@@ -214,9 +214,9 @@ def test_failures_end_with_the_removal_of_their_node():
     [
         ([DOWN], [DOWN], []),
         ([], [DOWN], ["node failed passing>critical"]),
-        ([put(FAILING)], [put(UNRUN), put(FAILING)], []),
-        ([put(FAILING)], [put(UNRUN), put(PASSING)], ["health critical>passing"]),
-        ([], [put(UNRUN), put(PASSING)], []),
+        ([put(FAILING)], [put(PENDING), put(FAILING)], []),
+        ([put(FAILING)], [put(PENDING), put(PASSING)], ["health critical>passing"]),
+        ([], [put(PENDING), put(PASSING)], []),
     ],
 )
 def test_restarted_agent_reports_only_the_statuses_that_have_changed(earlier, synced, added):

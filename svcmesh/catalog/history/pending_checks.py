@@ -1,4 +1,4 @@
-"""Recognizes the checks that are critical only because they have no result yet. No I/O."""
+"""Recognizes pending checks, which are critical only because they have no result yet. No I/O."""
 
 from collections.abc import Callable
 from typing import Final
@@ -16,10 +16,10 @@ def has_not_run(check: CheckRecord) -> bool:
     return is_mirror or not (check.output or is_maintenance(check.id))
 
 
-def was_reset(check: CheckRecord, node: NodeRow | None, is_unrun: Callable[[str], bool]) -> bool:
+def was_reset(check: CheckRecord, node: NodeRow | None, is_pending: Callable[[str], bool]) -> bool:
     """Return whether a check that was passing has lost its result, as when its agent restarts.
 
-    `is_unrun` says whether the node's check with an ID is already known to have no result.
+    `is_pending` says whether the node's check with an ID is already known to have no result.
     """
     is_critical = check.status == HealthStatus.CRITICAL
     if node is None or not (node.is_own and is_critical and has_not_run(check)):
@@ -27,7 +27,7 @@ def was_reset(check: CheckRecord, node: NodeRow | None, is_unrun: Callable[[str]
     if not check.output:
         return _lacks_result(check)
     # An alias with an output may instead mirror a failure that gave no reason.
-    return any(is_unrun(id_) or _lacks_result(row.record) for id_, row in node.checks.items())
+    return any(is_pending(id_) or _lacks_result(row.record) for id_, row in node.checks.items())
 
 
 def _lacks_result(check: CheckRecord) -> bool:
