@@ -33,17 +33,19 @@ class WatchState:
         self.request_at = now
         self.failures = 0
         """Number of consecutive failures."""
-        self._wait_s, self._pace_s, self._poll_s = wait_s, pace_s, poll_s
+        self.wait_s = wait_s
+        """How long the agent may block the next request, without its jitter."""
+        self._pace_s, self._poll_s = pace_s, poll_s
         self._retry_s, self._rng = retry_s, rng
         self._sent_at = now
 
     def parameters(self) -> list[tuple[str, str]]:
         """Return the query parameters that make the next request block."""
-        return [("index", str(self.index)), ("wait", f"{self._wait_s:g}s")] if self.index else []
+        return [("index", str(self.index)), ("wait", f"{self.wait_s:g}s")] if self.index else []
 
     def blocking_s_max(self) -> float:
         """Return how long the agent may block the next request, including its jitter of 1/16."""
-        return self._wait_s * 17 / 16 if self.index else 0.0
+        return self.wait_s * 17 / 16 if self.index else 0.0
 
     def handle_sent(self, *, now: float) -> None:
         """Record that a request was sent."""

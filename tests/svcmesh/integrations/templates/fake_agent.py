@@ -26,6 +26,8 @@ class Agent(Transport):
         self.is_alone = False
         self.filtering = AclFiltering.NONE
         self.asked = 0
+        self.waits: dict[str, str | None] = {}
+        """The wait time of the latest request for each path."""
         self._index = 1
         self._news = asyncio.Event()
 
@@ -38,6 +40,7 @@ class Agent(Transport):
         self, path: str, query: Sequence[tuple[str, str]] = (), *, timeout_s: float, **options: Any
     ) -> JsonResponse:
         self.asked += 1
+        self.waits[path] = dict(query).get("wait")
         if dict(query).get("index") == str(self._index):
             self._news.clear()
             await self._news.wait()
