@@ -33,6 +33,8 @@ SERVICES_PER_HOST = 50
 SETTLE_S_MAX = 40.0
 QUIET_S = 10.0
 """The pause before an idle measurement, in which the last requests of the failover finish."""
+IDLE_S = 480.0
+"""With 1,500 services, this spans three renewals of the template's queries, and four of a watch."""
 FLOOD_S = 20.0
 FLOOD_RATE = 3000
 """Queries a second, which is more than an agent can fetch from another datacenter."""
@@ -181,7 +183,9 @@ def main() -> None:
     parser.add_argument("--parts", default="failover")
     parser.add_argument("--services", type=int, default=1500)
     parser.add_argument("--clients", type=int, default=1)
-    parser.add_argument("--idle", type=float, default=120, help="seconds of each idle measurement")
+    parser.add_argument(
+        "--idle", type=float, default=IDLE_S, help="seconds of each idle measurement"
+    )
     options = parser.parse_args()
     enter_namespace()
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
