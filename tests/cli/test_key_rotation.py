@@ -180,6 +180,14 @@ def test_wan_rotation_waits_until_the_server_knows_all_datacenters(run, api) -> 
     assert (result.status, "cannot tell yet" in result.err, changes(api)) == (1, True, [])
 
 
+def test_wan_rotation_names_the_failed_server_that_keeps_the_datacenters_unknown(run, api) -> None:
+    api.answer(KEYRING, rings(OTHER, OLD))
+    api.answer(MEMBERS, [*ALIVE, FAILED])
+    api.answer("/v1/catalog/datacenters", ["dc1"])
+    api.headers = {"X-Svcmesh-Incomplete": "true"}
+    assert f"locked out: {FAILED['Name']}" in run("keyring", "-rotate", "-wan").err
+
+
 @pytest.mark.parametrize("is_wan", [False, True])
 def test_failed_members_are_those_of_the_rotated_pool(run, api, is_wan) -> None:
     before = rings(OTHER, OLD) if is_wan else rings(OLD, OTHER)
