@@ -112,3 +112,30 @@ def test_reading_verdicts_is_no_lookup(cluster):
     verdicts(s1, "service=web")
     cluster.advance(70)
     assert "web" in s1.get("lookups?by-service")["Unused"]
+
+
+@pytest.mark.slow
+def test_instance_is_failed_with_its_host_but_unknown_to_an_agent_that_is_alone(cluster):
+    s1, c1, _ = cluster.start("s1 c1 c2")
+    s1.register("db", 80)
+    c1.register("web", 80)
+    cluster.advance(1)
+    cluster.isolate(c1)
+    cluster.advance(40)
+    (failed,) = verdicts(s1, "service=web")["Instances"]
+    (unknown,) = verdicts(c1, "service=db")["Instances"]
+    assert (failed["Status"], failed["Reason"]) == ("failed", "its host has failed")
+    assert (unknown["Status"], unknown["Reason"]) == host(c1, "s1")
+    assert unknown["Status"] == "unknown"
+
+
+def test_service_that_lost_its_last_instance_is_listed_while_clients_look_it_up(cluster):
+    (s1,) = cluster.start("s1")
+    s1.register("web", 80)
+    s1.put("agent/check/fail/service:web?note=refused")
+    s1.put("agent/service/deregister/web")
+    for _ in cluster.during(15, every_s=3):
+        s1.dns("web.service")
+    found = services(s1)["web"]
+    assert (found["Status"], found["InstanceCount"]) == ("outage", 0)
+    assert found["Reason"]

@@ -6,12 +6,14 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from svcmesh.api.common import readiness
 from svcmesh.catalog.history.change_log import Change, ChangeKind
 from svcmesh.catalog.records import CheckRecord
 from svcmesh.catalog.replica.changes import ExternalNode
+from svcmesh.catalog.replica.repair.sync_stages import Sync
 from tests.svcmesh.api.acl_fakes import Tokens, agent_with_acls, call_as, external
 from tests.svcmesh.api.client import serving
-from tests.svcmesh.api.fakes import FakeAgent
+from tests.svcmesh.api.fakes import FakeAgent, config
 from tests.svcmesh.routing.fakes import set_policy
 
 VERDICTS, DOWNTIME = "/v1/internal/ui/verdicts", "/v1/agent/downtime"
@@ -51,9 +53,10 @@ async def test_responses_do_not_depend_on_what_the_token_cannot_read(failure):
 
 
 async def test_token_reads_the_failures_of_its_own_service():
-    listed, _, _, one, _, chart, *_ = await responses("web", [("mine", "web")])
+    listed, on_node, _, one, _, chart, *_ = await responses("web", [("mine", "web")])
     assert [service["Status"] for service in listed["Services"]] == ["outage"]
-    assert [instance["Status"] for instance in one["Instances"]] == ["critical"]
+    for found in one, on_node:
+        assert [instance["Status"] for instance in found["Instances"]] == ["critical"]
     assert (chart["Seconds"] >= 60, chart["Minutes"][-1]) == (True, 1)
 
 
@@ -98,6 +101,49 @@ async def test_readable_service_without_instances_has_a_verdict():
 async def test_readable_instance_is_found_under_a_spelling_that_the_token_cannot_read():
     found = await verdicts_on("WEB", "node:r:mine service:r:web", registered=["web"])
     assert [instance["ServiceID"] for instance in found["Instances"]] == ["web"]
+
+
+async def test_service_is_not_hidden_if_the_token_for_dns_can_read_one_instance():
+    tokens = Tokens({"all": "node:r:* service:r:*", "dns": "node:r:mine service:r:*"})
+    agent = agent_with_acls(tokens, 'tokens { default = "dns" }')
+    async with serving(agent) as client:
+        await agent.acl_resolver.dns.refresh()
+        external(agent, "mine", "web")
+        external(agent, "secret", "web", "db")
+        listed = (await call_as(client, "all", "GET", VERDICTS)).json["Services"]
+    found = {one["Name"]: (one["Status"], "NotInDNS" in one) for one in listed}
+    assert found == {"web": ("healthy", False), "db": ("hidden", True)}
+
+
+@pytest.mark.parametrize(
+    ("sync", "is_alone", "service", "status"),
+    [
+        (Sync.SYNCING, False, "web", 500),
+        (Sync.PARTIAL, False, "web", 200),
+        (Sync.PARTIAL, False, "unknown", 500),
+        (Sync.COMPLETE, True, "unknown", 200),
+    ],
+)
+async def test_incomplete_catalog_is_never_reported_as_a_service_without_instances(
+    monkeypatch, sync, is_alone, service, status
+):
+    monkeypatch.setattr(readiness, "WAIT_S", 0.0)
+    agent = FakeAgent()
+    async with serving(agent) as client:
+        external(agent, "mine", "web")
+        agent.readiness.change(sync)
+        agent.readiness.note_peers(are_lost=is_alone, is_leader=False, heard_at=0)
+        answer = await client.get(f"{VERDICTS}?service={service}")
+    assert (answer.status, readiness.ALONE in answer.headers) == (status, is_alone)
+
+
+async def test_agent_without_dns_gives_no_verdict_on_dns():
+    agent = FakeAgent(config(hcl=["ports { dns = -1 }"]))
+    async with serving(agent) as client:
+        external(agent, "mine", "a.b")
+        found = (await client.get(f"{VERDICTS}?service=a.b")).json
+    assert (found["Service"]["Status"], found["Names"]) == ("healthy", [])
+    assert "Answered" not in found["Instances"][0]
 
 
 @pytest.mark.parametrize("path", [DOWNTIME, f"{VERDICTS}?service=web&node=n1"])
