@@ -151,8 +151,15 @@ class FailurePeriods:
             total.ended_utc, total.closed = change.first_utc + change.out_s, number
         if change.new not in ("", HealthStatus.PASSING):
             self._open(number, change)
-        elif change.new and not is_maintenance(change.check_id):
+        elif change.new and not is_maintenance(change.check_id) and not self._is_failing(key):
             self._resolve(key, service)
+
+    def _is_failing(self, key: InstanceKey) -> bool:
+        """Return whether one of an instance's checks is critical, other than for maintenance."""
+        return any(
+            one.is_open and one.status == _CRITICAL and not is_maintenance(one.check_id)
+            for one in self.timelines.of(key)
+        )
 
     def _open(self, number: int, change: Change) -> None:
         """Begin a period with an entry, or continue the check's latest one."""

@@ -200,6 +200,18 @@ def test_earlier_start_counts_if_it_succeeds_a_lost_instance(leaves_none, has_an
     assert spans(log_of(FAILED, early[0], lost, early[1]), "early") == expected
 
 
+@pytest.mark.parametrize(
+    ("other", "expected"),
+    [(OTHER_FAILED, [(45, 55)]), (MAINTENANCE, []), (replace(OTHER_FAILED, new="warning"), [])],
+)
+def test_instance_has_not_recovered_while_another_check_is_critical(other, expected):
+    returned = at(20, REGISTERED), at(20, STARTING), at(20, other), at(30, PASSED)
+    lost_again = at(40, LEFT, leaves_none=True, has_answered=False)
+    steps = (45, REGISTERED), (45, STARTING), (55, PASSED)
+    successor = (at(*step, service_id="new") for step in steps)
+    assert spans(log_of(*LOST, *returned, lost_again, *successor), "new") == expected
+
+
 @pytest.mark.parametrize("change", [PASSED, FAILED])
 def test_instance_whose_start_has_ended_is_no_successor(change):
     early = at(2, STARTING, service_id="early"), at(70, change, service_id="early")
