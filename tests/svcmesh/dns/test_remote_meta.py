@@ -14,6 +14,8 @@ from tests.svcmesh.dns.outages import UNREACHABLE, World
 from tests.svcmesh.net.rpc.wire import received
 
 WEB = RemoteName("dc2", "web", None)
+UNWATCHED_S = 150
+"""An unused name is no longer watched after this long."""
 
 
 def register(world, **meta):
@@ -55,17 +57,39 @@ async def test_result_with_too_much_metadata_has_none_and_is_logged_once(monkeyp
 
 @in_virtual_time
 @pytest.mark.parametrize("wants_meta", [False, True])
-@pytest.mark.parametrize("was_empty", [False, True])
-async def test_lookups_with_and_without_metadata_share_a_last_result(wants_meta, was_empty):
+@pytest.mark.parametrize("before", [None, 0, 1])
+@pytest.mark.parametrize("after", [0, 2])
+async def test_lookups_with_and_without_metadata_share_the_latest_result(wants_meta, before, after):
     world, name = World(), WEB._replace(wants_meta=wants_meta)
-    if was_empty:
-        world.there.check("critical")
-        assert await metas(world, name) == []
-        world.there.check("passing")
+    if before is not None:
+        world.there.check("passing" if before else "critical")
+        assert len(await metas(world, name)) == before
+        await asyncio.sleep(UNWATCHED_S)
+    world.there.service("web-2")
+    world.there.check("passing")
     await metas(world, WEB._replace(wants_meta=not wants_meta))
+    if not after:
+        world.there.check("critical")
+        world.there.put(Kind.SERVICE, "web-2", None)
+    await asyncio.sleep(1)
+    assert len(world.names.previous(name) or ()) == after
     await world.fail()
-    assert (await metas(world, name) is UNREACHABLE) == was_empty
-    assert (world.names.last_known(name) is None) == was_empty
+    found, last = await metas(world, name), world.names.last_known(name)
+    if after:
+        assert len(found) == len(last.instances) == after
+    else:
+        assert (found, last) == (UNREACHABLE, None)
+
+
+@in_virtual_time
+async def test_last_result_keeps_its_metadata_if_dns_has_seen_no_other_instances():
+    world, name = World(), WEB._replace(wants_meta=True)
+    await metas(world, name)
+    register(world, k="1")
+    await asyncio.sleep(UNWATCHED_S)
+    await metas(world, WEB)
+    await world.fail()
+    assert await metas(world, name) == [({"k": "1"}, {"k": "v"})]
 
 
 def test_named_port_keeps_its_position_for_older_servers():
