@@ -84,8 +84,8 @@ class StoreCopy:
         # Publish these now, so that they reach all agents before the cutover.
         await external_records.replace_all(self._catalog, external or {})
 
-    async def catch_up(self, *, at: str) -> None:
-        """Copy the KV changes made since the last pass.
+    async def catch_up(self, *, at: str) -> int:
+        """Copy the KV changes made since the last pass, and return their number.
 
         `at` is the node name of the Consul server to read from.
 
@@ -100,6 +100,7 @@ class StoreCopy:
             del self.keys[key]
         self.keys |= {row[0]: row[MODIFY_INDEX] for row in changes.written}
         self._index = max(self._index, changes.index)
+        return len(changes)
 
     async def read_rest(self, *, at: str) -> list[RawRecord]:
         """Return everything except KV entries, read from the Consul server `at`.
