@@ -186,6 +186,14 @@ def test_dry_run_shows_the_files_without_secrets_and_writes_nothing(web, api):
     assert {request.method for request in api.requests} == {"GET"}
 
 
+def test_dry_run_does_not_pass_a_host_whose_port_the_sandbox_forbids(web, monkeypatch):
+    monkeypatch.setattr(process_control.SystemdUnit, "is_sandboxed", lambda _: True)
+    web.settings["ports"]["dns"] = 53
+    result = web.migrate("-dry-run")
+    assert "ports.dns: to bind port 53" in result.err
+    assert "web-1 can be migrated once you have resolved the warnings." in result.out
+
+
 def test_dry_run_reports_obstacles(web, api):
     web.settings["server"] = True
     assert "Consul would lose its quorum" in web.refusal("-dry-run", "-bootstrap-expect=1")
