@@ -16,7 +16,7 @@ from svcmesh.lib.loop.time_slicing import run_sliced
 
 CHECK_S: Final = 0.5
 """How often the results are compared."""
-CHECK_ALL_S: Final = 20.0
+CHECK_ALL_S: Final = 40.0
 """How often the watched results are compared in any case, which keeps their names in use."""
 
 
