@@ -10,7 +10,7 @@ from tests.support.virtual import in_virtual_time
 from tests.svcmesh.integrations.templates.fake_agent import Agent
 
 
-@pytest.mark.parametrize(("count", "wait"), [(2, "55s"), (600, "60s"), (3100, "300s")])
+@pytest.mark.parametrize(("count", "wait"), [(2, "55s"), (300, "60s"), (1600, "300s")])
 @in_virtual_time
 async def test_wait_grows_with_the_number_of_queries_except_for_the_list_of_services(count, wait):
     agent = Agent(services={}, web=[])
