@@ -33,8 +33,8 @@ SERVICES_PER_HOST = 50
 SETTLE_S_MAX = 40.0
 QUIET_S = 10.0
 """The pause before an idle measurement, in which the last requests of the failover finish."""
-IDLE_S = 480.0
-"""With 1,500 services, this spans three renewals of the template's queries, and four of a watch."""
+IDLE_S = 640.0
+"""With 1,500 services, this spans two renewals of each watch and of the template's queries."""
 FLOOD_S = 20.0
 FLOOD_RATE = 3000
 """Queries a second, which is more than an agent can fetch from another datacenter."""
