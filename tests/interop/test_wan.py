@@ -124,8 +124,12 @@ def test_one_join_federates_all_servers(both: TwoDatacenters) -> None:
 def test_client_agent_lists_datacenters_with_the_local_one_first(both: TwoDatacenters) -> None:
     assert both.agents["ac"].http("/v1/catalog/datacenters") == ["dc1", "dc2"]
     assert both.agents["b1"].http("/v1/catalog/datacenters") == ["dc2", "dc1"]
-    places = both.agents["ac"].http("/v1/coordinate/datacenters")
-    assert [place["Datacenter"] for place in places] == ["dc1", "dc2"]
+
+    def with_coordinates() -> list[str]:
+        return [one["Datacenter"] for one in both.agents["ac"].http("/v1/coordinate/datacenters")]
+
+    # A datacenter is listed only once a probe has returned one of its servers' coordinates.
+    wait_until(lambda: with_coordinates() == ["dc1", "dc2"], what=lambda: f"{with_coordinates()}")
     answer = command(both.agents["ac"], "join", "-wan", "127.0.62.1")
     assert "Must be a server to join WAN cluster" in answer
 
