@@ -25,6 +25,12 @@ LEADING_COMMAS = """(() => {
     }
     return found;
 })()"""
+WIDTH_WITH_A_LATE_TICK = """(() => {
+    const tick = document.querySelector(".axis .track > :first-child");
+    tick.textContent = "20:08:00";
+    tick.style.setProperty("--at", "88%");
+    return document.documentElement.scrollWidth;
+})()"""
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -46,6 +52,14 @@ def test_pages_fit(open_tab, width, font_px):
         assert page.run(CUT_OFF) == page.run(LEADING_COMMAS) == [], path
         assert page.run(WRAPPED_TIMES) == 0, path
         assert page.run("document.documentElement.scrollWidth") <= width, path
+
+
+def test_time_on_the_axis_fits_wherever_the_clock_puts_it(open_tab):
+    page = open_tab("", "storage-7")
+    page.resize(390)
+    page.call("Page.setFontSizes", fontSizes={"standard": 32})
+    page.wait_for(":", selector=".axis .track")
+    assert page.run(WIDTH_WITH_A_LATE_TICK) <= 390
 
 
 def test_long_name_of_a_token_shrinks_before_the_header_wraps(agent, open_tab):
