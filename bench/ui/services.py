@@ -58,10 +58,12 @@ def measure(options: argparse.Namespace, folder: Path) -> None:
             for number in range(options.services):
                 register(agent, number)
         for _ in range(options.rounds):
+            # The first load after the other page is slower, whichever agent serves it.
+            agents.reverse()
             for name, page in PAGES.items():
                 for agent in agents:
                     times[name, agent.name].append(load_ms(browser, agent, *page))
-    for (name, tree), found in times.items():
+    for (name, tree), found in sorted(times.items()):
         print(f"{name}, {tree}: median {statistics.median(found):.0f} ms, first {found[0]:.0f}")
 
 
