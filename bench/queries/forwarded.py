@@ -3,7 +3,7 @@
     python -m bench.queries.forwarded [--bin .venv/bin/svcmesh] [--bin consul] [--servers 3]
 
 Each program runs two datacenters. They take turns, with eight requests in flight, and each figure
-is the median of five rounds. There are more services than any cache holds.
+is the median of five rounds. No read is served from a cache.
 """
 
 import argparse
@@ -86,11 +86,13 @@ def dns_read(site: Site, _: HTTPConnection, number: int) -> bool:
 
 
 READS: dict[str, tuple[Read, int]] = {
-    "DNS in dc2": (dns_read, 1200),
     "health in dc2": (http_read("/v1/health/service/name{}?dc=dc2"), 1200),
     "key in dc2": (http_read("/v1/kv/name{}?dc=dc2"), 1200),
     "value of 400 kB": (http_read("/v1/kv/large?raw"), 400),
     "2,560 keys": (http_read("/v1/kv/name?recurse"), 96),
+    # The agent watches a name after its first lookup, so each name is used only once. This comes
+    # last, because the watches would add to the cost of other reads.
+    "DNS in dc2": (dns_read, NAMES // ROUNDS),
 }
 """Each kind of read, and how many a round sends."""
 
