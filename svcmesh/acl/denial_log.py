@@ -51,9 +51,12 @@ class DenialLog:
         self.counted[f"refused.{need.resource.value}:{need.access.name.lower()}"] += 1
         self._log_limited(accessor, operation, reason)
 
+    def count_unknown_token(self) -> None:
+        self.counted["refused.unknown-token"] += 1
+
     def record_unknown_token(self, source: str, operation: str, reason: str) -> None:
         """Count and log a request from `source` that presented an unknown token."""
-        self.counted["refused.unknown-token"] += 1
+        self.count_unknown_token()
         # Deduplicate by request, not by reason: each may be a different client that needs a new
         # token.
         self._log_limited(source, operation, reason, dedup_key=operation)

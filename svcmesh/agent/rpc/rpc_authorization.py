@@ -71,8 +71,11 @@ class _Caller:
         try:
             self._resolved = await self._resolver.find(self._token)
         except UnknownTokenError as error:
-            message = f"denied an RPC from the agent at {CALLER.get()}"
-            self._resolver.denial_log.record_unknown_token(CALLER.get(), message, str(error))
+            if self._records_denial:
+                message = f"denied an RPC from the agent at {CALLER.get()}"
+                self._resolver.denial_log.record_unknown_token(CALLER.get(), message, str(error))
+            else:
+                self._resolver.denial_log.count_unknown_token()
             raise RpcError(ErrorCode.REFUSED, str(error)) from error
         except AclUnavailableError as error:
             # Another server may be able to resolve the token.

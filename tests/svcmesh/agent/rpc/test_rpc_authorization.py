@@ -17,6 +17,7 @@ from svcmesh.acl.reports import DenialReport
 from svcmesh.acl.resolver import AclUnavailableError, ResolvedToken
 from svcmesh.acl.token_cache import ResolveToken
 from svcmesh.acl.token_sync import PollTokens
+from svcmesh.acl.usage_reports import UsageReport
 from svcmesh.agent.rpc.rpc_authorization import authorized_methods
 from svcmesh.cluster.wan.pool import wan_client
 from svcmesh.cluster.wan.summaries.listing import ListGlobalServices
@@ -64,6 +65,7 @@ class Server:
                 **self.endpoint.methods,
                 **RaftOperation.handled_by(self.answer),
                 **DenialReport.handled_by(self.answer),
+                **UsageReport.handled_by(self.answer),
                 **PollTokens.handled_by(self.answer),
             },
             self.resolver,
@@ -128,6 +130,21 @@ def test_without_enforcement_anonymous_agents_can_report_but_not_replicate_token
     with pytest.raises(RpcError, match="Permission denied"):
         server.call("anonymous", "acl.book", ["n7", 0, 0])
     assert not server.resolver.denials.by_token()
+
+
+@pytest.mark.parametrize(
+    ("method", "body", "is_logged"),
+    [("acl.report", ["n7", False, []], True), ("acl.usage", ["n7", 0, {}, {}, []], False)],
+)
+def test_unknown_token_is_counted_for_both_reports_but_logged_for_one(
+    caplog, method, body, is_logged
+):
+    server = Server({})
+    with pytest.raises(RpcError, match="ACL not found"):
+        server.call("unknown", method, body)
+    assert not server.written
+    assert server.resolver.denial_log.counted == {"refused.unknown-token": 1}
+    assert ("denied an RPC" in caplog.text) is is_logged
 
 
 def test_agent_token_can_read_server_health_but_not_change_raft() -> None:
