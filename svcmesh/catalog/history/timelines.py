@@ -67,7 +67,7 @@ class Timelines:
         self._key_count = 0
 
     def instance_keys(self) -> Iterator[InstanceKey]:
-        """Iterate over the instances and nodes that have periods. The caller may modify them."""
+        """Iterate over the instances and nodes that have periods, which may change meanwhile."""
         for node, timelines in [*self._by_node.items()]:
             for service_id in [*timelines]:
                 yield node, service_id
